@@ -74,6 +74,8 @@ interface MethodTraits {
   readonly hidesTimeout?: true;
   /** The response may take any time to arrive, as long as it keeps arriving (rule R12). */
   readonly hasLargeResponse?: true;
+  /** The server may dial another process and commit entries before it answers, so a far caller waits longer for it. */
+  readonly dialsOthers?: true;
   /**
    * Calls share one stream (grpc/multiplexing.ts) and carry no deadline. Set this on peer methods that are called for
    * every heartbeat, read or write.

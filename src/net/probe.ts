@@ -18,8 +18,9 @@ export async function probeMember(
   id: MemberId,
   clusterId: string,
   timeoutMs: number,
+  maxTimeoutMs?: number,
 ): Promise<MemberProbeResult> {
-  const status = await askStatus(dialer, address, timeoutMs);
+  const status = await askStatus(dialer, address, timeoutMs, maxTimeoutMs);
   if (status instanceof RaftKvError) return { kind: "silent", error: status };
   if (status.id === id && status.clusterId === clusterId) return { kind: "answered", status };
   const cluster = status.clusterId === "" ? "a new cluster" : `cluster ${status.clusterId}`;
@@ -53,8 +54,9 @@ export async function askStatus(
   dialer: Dialer,
   address: string,
   timeoutMs: number,
+  maxTimeoutMs?: number,
 ): Promise<ServerStatus | RaftKvError> {
-  return callMemberOnce(dialer, address, "Status", {}, timeoutMs).catch(raftKvErrorOrRethrow);
+  return callMemberOnce(dialer, address, "Status", {}, timeoutMs, maxTimeoutMs).catch(raftKvErrorOrRethrow);
 }
 
 /** Resolves to the statuses of the servers that answer, in the order of `addresses`. They may belong to any cluster. */
@@ -75,10 +77,11 @@ export async function callMemberOnce<M extends keyof ServiceRpcs["KeyValueStore"
   method: M,
   request: RequestOf<"KeyValueStore", M>,
   timeoutMs: number,
+  maxTimeoutMs?: number,
 ): Promise<ResponseOf<"KeyValueStore", M>> {
   const client = new RpcClient("KeyValueStore", address, dialer);
   try {
-    return await client.call(method, request, timeoutMs);
+    return await client.call(method, request, timeoutMs, maxTimeoutMs);
   } finally {
     client.close();
   }

@@ -3,7 +3,11 @@ import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "./dialer.ts";
 import type { CallEnd, ResponseHandler, UnaryCallback } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
-import { callTimeoutMs, type ElasticTimeout } from "./grpc/client/round-trips.ts";
+import {
+  callTimeoutMs,
+  ROUND_TRIPS_PER_NESTED_CALL,
+  type ElasticTimeout,
+} from "./grpc/client/round-trips.ts";
 import type { GrpcConnectionSettings } from "./grpc/client/socket-connection.ts";
 import type { TrafficCounters } from "./grpc/http2/stream.ts";
 import { NO_METADATA, type Metadata } from "./grpc/metadata.ts";
@@ -21,6 +25,7 @@ export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends RpcTypes<unknown, infer Response extends object> ? Response : never;
 
 const PATHS_WITHOUT_TIMEOUT_HEADER = methodPathsWhere(({ hidesTimeout }) => hidesTimeout === true);
+const PATHS_OF_NESTED_CALLS = methodPathsWhere(({ dialsOthers }) => dialsOthers === true);
 const PATHS_WHOSE_CALLS_SHARE_A_STREAM = methodPathsWhere(({ isMultiplexed }) => isMultiplexed === true);
 const PATHS_WITH_LARGE_RESPONSES = methodPathsWhere(({ hasLargeResponse }) => hasLargeResponse === true);
 /** Long enough for TCP to replace a lost packet on a congested link. */
@@ -144,6 +149,7 @@ export class RpcClient<S extends ServiceName> {
     const options = {
       timeoutMs,
       maxTimeoutMs,
+      roundTrips: PATHS_OF_NESTED_CALLS.has(path) ? ROUND_TRIPS_PER_NESTED_CALL : undefined,
       hidesTimeout: PATHS_WITHOUT_TIMEOUT_HEADER.has(path),
       metadata: credentials,
       maxResponseSilenceMs: PATHS_WITH_LARGE_RESPONSES.has(path) ? MAX_RESPONSE_SILENCE_MS : undefined,

@@ -10,6 +10,7 @@
  * files skips the first two stages: it is ready as soon as its ports open, even without a leader. The exception is its
  * first start from a copy of its files (lifecycle/steps/copied-member.ts).
  */
+import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { declarePendingWork } from "../base/process/pending-work.ts";
 import {
   processMemoryBudget,
@@ -57,9 +58,11 @@ interface ListenAddress {
 
 export class ListeningPorts {
   readonly #system: OperatingSystem;
+  readonly #onPeerConnection: (socket: ByteStream) => void;
   readonly #ports = new Map<string, ListeningPort>();
 
-  constructor(system: OperatingSystem) {
+  constructor(system: OperatingSystem, onPeerConnection: (socket: ByteStream) => void = () => {}) {
+    this.#onPeerConnection = onPeerConnection;
     this.#system = system;
   }
 
@@ -76,7 +79,7 @@ export class ListeningPorts {
   getOrCreatePort(kind: "peer" | "client", position: number): ListeningPort {
     return this.#ports.getOrInsertComputed(
       `${kind} ${position}`,
-      () => new ListeningPort(this.#system, kind === "client"),
+      () => new ListeningPort(this.#system, kind === "client", this.#onPeerConnection),
     );
   }
 
@@ -103,6 +106,7 @@ export class ListeningPort {
   readonly callQueue: FairScheduler;
   readonly #system: OperatingSystem;
   readonly #isForClients: boolean;
+  readonly #onPeerConnection: (socket: ByteStream) => void;
   readonly #servers = new WeakMap<RpcServer, GuardedServer>();
   /** The queued calls, each as a function that resumes it unless it must wait longer. */
   readonly #queuedCalls = new Set<() => void>();
@@ -112,7 +116,12 @@ export class ListeningPort {
   #grpcListener: GrpcListener | null = null;
   #boundPort: Promise<number> | null = null;
 
-  constructor(system: OperatingSystem, isForClients: boolean) {
+  constructor(
+    system: OperatingSystem,
+    isForClients: boolean,
+    onPeerConnection: (socket: ByteStream) => void,
+  ) {
+    this.#onPeerConnection = onPeerConnection;
     this.#system = system;
     this.callQueue = new FairScheduler(system.tuning.callQueueClock);
     this.#isForClients = isForClients;
@@ -194,6 +203,7 @@ export class ListeningPort {
       // etcd.
       ...(this.#isForClients &&
         this.isQueueingCalls && { deferHandshakesUntil: this.#servicesReady.promise }),
+      ...(!this.#isForClients && { onAccepted: this.#onPeerConnection }),
       http: (request) => this.#current.options.http(request),
       methods: { get: (path) => this.#current.options.methods.get(path) },
       onCallStarted: (path, call) => this.#current.options.onCallStarted?.(path, call) ?? null,

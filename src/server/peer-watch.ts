@@ -1,5 +1,6 @@
 /** Logs failed connections to peers, and announces this member's IP address to them in case their DNS is stale or down. */
 import { nullIfRaftKvError } from "../base/errors.ts";
+import { callTimeoutMs, ROUND_TRIPS_PER_NESTED_CALL } from "../net/grpc/client/round-trips.ts";
 import { waitForNextPoll } from "../base/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { findMemberById } from "../engine/raft/configuration.ts";
@@ -20,7 +21,7 @@ const LEADERLESS_POLL_MS = 50;
 const ANNOUNCE_OWN_IP_TIMEOUT_MS = 2000;
 /**
  * Before this member announces a new IP address, it checks that no duplicate of it runs at the old address. The timeout
- * is short, because the old address may never respond.
+ * is short unless the cluster is far away, because the old address may never respond.
  */
 const DUPLICATE_MEMBER_PROBE_TIMEOUT_MS = 200;
 /** The interval for retrying a failed DNS lookup. While connections stay open, nothing else would show that DNS is back. */
@@ -168,7 +169,10 @@ export class PeerConnectionMonitor {
     const own = self && addresses.advertisedAddress(self);
     if (own === null || dialer.network.resolver.needsNoLookup(splitAddress(own).host)) return;
     const clusterId = this.#clusterId;
-    const listed = await probeMember(dialer, own, id, clusterId, DUPLICATE_MEMBER_PROBE_TIMEOUT_MS);
+    const timeoutMs = DUPLICATE_MEMBER_PROBE_TIMEOUT_MS;
+    const peerRoundTripMs = dialer.network.peers.getByAddress(address)?.roundTripMs ?? 0;
+    const maxTimeoutMs = callTimeoutMs(timeoutMs, peerRoundTripMs, ROUND_TRIPS_PER_NESTED_CALL);
+    const listed = await probeMember(dialer, own, id, clusterId, timeoutMs, maxTimeoutMs);
     if (listed.kind === "answered" && listed.status.processId !== processId) return;
     await callMemberOnce(
       privilegedDialer,

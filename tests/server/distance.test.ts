@@ -8,8 +8,9 @@ import { clusterProblems } from "../../src/health/problems.ts";
 import { askStatus } from "../../src/net/probe.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { CurrentCluster } from "../../src/routing/calls/current-cluster.ts";
-import type { SimMachine } from "../../src/sim/lifecycle/machine.ts";
+import type { MachineFlags, SimMachine } from "../../src/sim/lifecycle/machine.ts";
 import type { ClusterSite } from "../../src/sim/lifecycle/site.ts";
+import { Volume } from "../../src/sim/lifecycle/volume.ts";
 import { etcdRequest, nestedField } from "../../src/sim/world/clients/etcd-messages.ts";
 import { grpcPathForMethod } from "../../src/sim/world/clients/etcd-call.ts";
 import { SdkChannel } from "../../src/sim/world/clients/programs/sdk-channel.ts";
@@ -24,6 +25,7 @@ const USER_TIMEOUT_MS = 30_000;
 function setRoundTrip({ network, environment }: ClusterSite, roundTripMs: number): void {
   const oneWayUs = 500 * roundTripMs;
   network.latencyUs = ({ process, peer }) => (process.host === peer.process.host ? 50 : oneWayUs);
+  network.randomLatencyUs = () => oneWayUs;
   const connect = network.connect.bind(network);
   network.connect = (process, ip, ...rest) => {
     const isLocal = network.simDns.hostAt(ip) === process.host;
@@ -88,11 +90,33 @@ async function checkUnderLoad(site: ClusterSite, writesPerSecond: number): Promi
   }
 }
 
+async function restartWithEmptyDisk(
+  site: ClusterSite,
+  log: string[],
+  flags: Partial<MachineFlags>,
+): Promise<void> {
+  const [machine, other = machine] = site.machines;
+  machine.kill();
+  await untilServing(site, other);
+  machine.drive.replaceVolume(new Volume());
+  Object.assign(machine.flags, flags);
+  log.length = 0;
+  machine.start();
+  await untilServing(site, machine);
+  expect(log.filter((line) => /creating the cluster|no answer in time/.test(line))).toEqual([]);
+  expect(machine.lastExitError).toBe("");
+}
+
 const STORIES: Record<string, (site: ClusterSite, log: string[]) => Promise<void>> = {
   "check finds no problem at 20 writes a second": (site) => checkUnderLoad(site, 20),
   "check finds no problem at 2 writes a second": (site) => checkUnderLoad(site, 2),
-  async "no member warns of a slow link"(site, log) {
-    await site.sleep(30_000);
+  async "no member warns of a slow link, also when another restarts"(site, log) {
+    for (const machine of site.machines) {
+      await machine.stop();
+      machine.start();
+      await untilServing(site, machine);
+      await site.sleep(5000);
+    }
     expect(log.filter((line) => line.includes("is slow"))).toEqual([]);
   },
   async "a new frontend finds the leader for its first probe"(site) {
@@ -118,6 +142,10 @@ const STORIES: Record<string, (site: ClusterSite, log: string[]) => Promise<void
     added.start();
     await untilServing(site, added);
   },
+  "a member rejoins at its first attempt": (site, log) =>
+    restartWithEmptyDisk(site, log, { initialClusterState: "rejoin" }),
+  "a member that has lost its disk and knows only itself creates no second cluster": (site, log) =>
+    restartWithEmptyDisk(site, log, { initialCluster: [site.machines[0].address], autoRejoin: true }),
   async "the TypeScript client keeps its first connection"(site) {
     let dials = 0;
     const connection = new FailoverConnection({

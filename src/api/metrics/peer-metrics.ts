@@ -128,13 +128,20 @@ export class PeerMetrics {
       send: (to, request, settle) => {
         const peer = this.#getOrCreatePeerStats(to);
         const startMs = this.#nowMs();
+        // After a failure, requests wait for a dial, which takes several round trips.
+        const isConnected = peer.answeredLastRequest;
         transport.send(to, request, (reply) => {
           if (reply === null) {
             peer.failedRequestCount += 1;
             if (peer.answeredLastRequest) peer.disconnections += 1;
             peer.sentSnapshotStats.end(false);
           } else if (isHeartbeat(request))
-            this.#recordRoundTrip(to, peer, this.#nowMs() - startMs, transport.roundTripMs?.(to) ?? 0);
+            this.#recordRoundTrip(
+              to,
+              peer,
+              this.#nowMs() - startMs,
+              isConnected ? (transport.roundTripMs?.(to) ?? 0) : Infinity,
+            );
           peer.answeredLastRequest = reply !== null;
           settle(reply);
         });
@@ -142,11 +149,11 @@ export class PeerMetrics {
     };
   }
 
-  #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number, shortestMs: number): void {
+  #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number, expectedMs: number): void {
     peer.roundTripDurations.observe(roundTripMs);
     peer.roundTripMs = roundTripMs;
     peer.consecutiveSlowRoundTrips =
-      roundTripMs > shortestMs + SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
+      roundTripMs > expectedMs + SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
     if (peer.consecutiveSlowRoundTrips >= SLOW_ROUND_TRIPS_TO_FLAG_LINK)
       this.onSlowLink?.(to, Math.round(roundTripMs));
   }

@@ -55,6 +55,7 @@ export interface MembershipContext {
     id: MemberId,
     clusterId: string,
     timeoutMs: number,
+    maxTimeoutMs: number,
   ) => Promise<MemberProbeResult>;
 }
 
@@ -172,8 +173,8 @@ async function probeNewServer(
 ): Promise<Refusal | Pick<Member, "incarnation">> {
   const { id } = member;
   const address = addresses.addressToDial(member);
-  const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
-  const found = await probeServer(address, id, clusterId, timeoutMs);
+  const leftMs = Math.max(1, deadlineMs - clock.nowMs());
+  const found = await probeServer(address, id, clusterId, Math.min(PROBE_TIMEOUT_MS, leftMs), leftMs);
   if (found.kind === "answered") {
     const refusal = programTooOldError(
       node.clusterVersion,

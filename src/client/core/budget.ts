@@ -3,10 +3,8 @@
  * passes or the signal aborts.
  */
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
+import { ROUND_TRIPS_PER_NESTED_CALL } from "../../net/grpc/client/round-trips.ts";
 import { MAX_TIMER_MS } from "../../base/time.ts";
-
-/** Enough for a dial with TLS, and for a call that makes a member dial the others. */
-const ROUND_TRIPS_PER_DEFAULT_TIMEOUT = 16;
 
 export interface CallOptions {
   readonly timeoutMs?: number | undefined;
@@ -36,7 +34,7 @@ export function elasticTimeBudget(
   const beganAtMs = performance.now();
   return {
     get deadline(): number {
-      return Math.max(deadline, beganAtMs + ROUND_TRIPS_PER_DEFAULT_TIMEOUT * link.roundTripMs);
+      return Math.max(deadline, beganAtMs + ROUND_TRIPS_PER_NESTED_CALL * link.roundTripMs);
     },
     signal,
   };

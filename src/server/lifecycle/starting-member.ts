@@ -42,8 +42,8 @@ export class StartingMember {
   constructor(options: ServerOptionsWithoutId) {
     const { intent, system, dialer } = options;
     this.options = options;
-    this.ports = new ListeningPorts(system);
     this.callingClusterTracker = new CallingClusterTracker(system.clock, dialer.network.resolver);
+    this.ports = new ListeningPorts(system, (socket) => this.callingClusterTracker.recordConnection(socket));
     this.ownAddresses = intent.kind === "manual" ? intent.ownAddresses : [intent.self.address];
     this.#id = bootstrapMemberId(intent);
     this.#fs = guardedFileSystem(options);

@@ -18,3 +18,19 @@ test("a link is slow after twenty slow heartbeats in a row", () => {
     transport.send(2, { kind: "appendEntries", entries: [] } as never, () => {});
   expect(reports).toEqual([[2, 300]]);
 });
+
+test("N6: neither the distance nor heartbeats that have waited for a dial make a link slow", () => {
+  let nowMs = 0;
+  const pending: Parameters<Transport["send"]>[2][] = [];
+  const send: Transport["send"] = (_to, _request, settle) => void pending.push(settle);
+  const metrics = new PeerMetrics(() => nowMs);
+  const reports: unknown[] = [];
+  metrics.onSlowLink = (...report) => void reports.push(report);
+  const transport = metrics.instrument({ send, roundTripMs: (_to) => 1000 } as Transport);
+  for (const delayMs of [4000, 1000, 1200]) {
+    for (let n = 0; n < 20; n++) transport.send(2, { kind: "appendEntries", entries: [] } as never, () => {});
+    nowMs += delayMs;
+    for (const settle of pending.splice(0)) settle({} as never);
+  }
+  expect(reports).toEqual([[2, 1200]]);
+});

@@ -13,6 +13,7 @@ import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
 import { DATA_LOSS_TRAILER, GrpcError, HTTP2_REQUIRED_ERROR, REASON_TRAILER, STATUS } from "../status.ts";
 import { formatTimeout } from "../timeout.ts";
+import { callTimeoutMs } from "./round-trips.ts";
 
 export interface GrpcCallOptions {
   /** The call fails with DEADLINE_EXCEEDED after this time. Infinity means no deadline. */
@@ -22,6 +23,8 @@ export interface GrpcCallOptions {
    * makes progress, and for four round trips after it was sent, but at most this long in all.
    */
   readonly maxTimeoutMs?: number;
+  /** Replaces the four round trips of `maxTimeoutMs`. */
+  readonly roundTrips?: number | undefined;
   /** Omits the grpc-timeout header, whose changing value both ends would have to process for every call. */
   readonly hidesTimeout?: boolean;
   readonly metadata?: Metadata;
@@ -112,10 +115,6 @@ export class ClientCall implements StreamListener {
     return this.#isOver;
   }
 
-  get hasElasticDeadline(): boolean {
-    return this.#latestDeadlineAtMs > this.#earliestDeadlineAtMs;
-  }
-
   /** The `performance.now()` time at which the call was sent, or Infinity if it has not been sent. */
   get sentAtMs(): number {
     return this.#sentAtMs;
@@ -180,6 +179,12 @@ export class ClientCall implements StreamListener {
   timeOut(): void {
     this.#onTimeout(this);
     this.fail(new GrpcError(STATUS.deadlineExceeded, "no answer in time"));
+  }
+
+  /** Gives a call that is about to be sent the time that the distance to `server` needs, if `maxTimeoutMs` allows. */
+  allowForDistance(server: { readonly roundTripMs: number }): void {
+    if (this.#latestDeadlineAtMs > this.#earliestDeadlineAtMs)
+      this.moveDeadline(performance.now() + callTimeoutMs(0, server.roundTripMs, this.#options.roundTrips));
   }
 
   /** Ends the call with status CANCELLED. */

@@ -5,7 +5,6 @@ import { ClientCall, type GrpcCallOptions, type ResponseHandler, type UnaryCallb
 import { openPlaintextSocket } from "./client-socket.ts";
 import type { ClientConnection, Connector } from "./connector.ts";
 import type { DialTiming } from "./handshake-timer.ts";
-import { callTimeoutMs } from "./round-trips.ts";
 import { socketConnector, type GrpcConnectionSettings } from "./socket-connection.ts";
 import type { Metadata } from "../metadata.ts";
 import { GrpcError, STATUS } from "../status.ts";
@@ -179,7 +178,7 @@ export class GrpcClient {
   }
 
   #startCall(connection: ClientConnection, call: ClientCall, path: string): void {
-    if (call.hasElasticDeadline) call.moveDeadline(performance.now() + callTimeoutMs(0, this.roundTripMs));
+    call.allowForDistance(this);
     connection.startCall(call, path);
   }
 

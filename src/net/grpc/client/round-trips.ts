@@ -11,6 +11,8 @@ const KEPT_MEASUREMENTS = 4;
 const SURPRISING_INCREASE_MS = 30;
 /** A call may take this many round trips: one for itself, and the rest for a new connection or a lost packet. */
 const ROUND_TRIPS_PER_CALL = 4;
+/** The round trips of a call whose server dials another process with TLS, and then commits a few entries. */
+export const ROUND_TRIPS_PER_NESTED_CALL = 16;
 
 export class RecentRoundTrips {
   readonly #measuredMs: number[] = [];
@@ -49,6 +51,10 @@ export function elasticTimeout(timeoutMs: number, maxTimeoutMs: number = Infinit
 }
 
 /** Returns how long to wait for the answer to a call: `leastMs`, or longer if the other process is far away. */
-export function callTimeoutMs(leastMs: number, roundTripMs: number): number {
-  return Math.max(leastMs, Math.ceil(ROUND_TRIPS_PER_CALL * roundTripMs));
+export function callTimeoutMs(
+  leastMs: number,
+  roundTripMs: number,
+  roundTrips: number = ROUND_TRIPS_PER_CALL,
+): number {
+  return Math.max(leastMs, Math.ceil(roundTrips * roundTripMs));
 }

@@ -46,6 +46,8 @@ export interface GrpcServerOptions {
    * are still served.
    */
   readonly deferHandshakesUntil?: Promise<void>;
+  /** Called for each connection that a port accepts, before any handshake. */
+  readonly onAccepted?: (socket: ByteStream) => void;
   /** The limit on concurrent calls per connection. Clients queue further calls. Default: 256. */
   readonly maxCallsPerConnection?: number;
   /** The TLS settings. By default the server uses plaintext. */
@@ -117,9 +119,10 @@ export class GrpcServer {
     this.#admissionControl = new PortAdmissionControl(limit, (socket, reason) =>
       this.#reportRefused(socket, reason),
     );
-    this.#listener = new SocketListener(this.#admissionControl, options.tls ?? null, (socket) =>
-      this.#serve(socket, this.#defersHandshake),
-    );
+    this.#listener = new SocketListener(this.#admissionControl, options.tls ?? null, (socket) => {
+      options.onAccepted?.(socket);
+      this.#serve(socket, this.#defersHandshake);
+    });
   }
 
   /** The memory currently charged to all connections. */

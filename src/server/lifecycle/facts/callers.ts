@@ -10,6 +10,7 @@ import type { Handlers } from "../../../api/rpc-server.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { throttledConnectionLogger } from "../../../base/observability/connection-log.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
+import { isLoopback } from "../../../base/loopback.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import type { MemberAddressBook } from "../../../net/member-addresses.ts";
 import type { Clock } from "../../../base/clock.ts";
@@ -18,6 +19,7 @@ import { findMemberById } from "../../../engine/raft/configuration.ts";
 import type { ServerIdentity } from "../../../engine/storage/identity.ts";
 import type { Resolver } from "../../../net/dialing/resolver.ts";
 import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
+import type { ByteStream } from "../../../net/grpc/tcp-socket.ts";
 import type { Recipient } from "../../../net/wire/wire.ts";
 import type { IncidentTracker } from "../../recording/incidents.ts";
 import type { StartupIntent } from "../model/intent.ts";
@@ -34,6 +36,8 @@ export class CallingClusterTracker {
    * Raft messages from the cluster that sent the latest Claim are not counted, because they reveal nothing new.
    */
   recordedCallCount = 0;
+  /** Whether another machine has connected to the peer port. */
+  wasDialedFromAnotherMachine = false;
   /** Called for each Raft message from a cluster whose Claim has yet to arrive. */
   onUnexplainedRaftMessage: () => void = () => {};
   readonly #clock: Clock;
@@ -69,6 +73,13 @@ export class CallingClusterTracker {
     return restoresAlone || this.#clock.nowMs() < call.atMs + MAX_WAIT_FOR_CLAIM_RPC_MS
       ? call.clusterId
       : null;
+  }
+
+  recordConnection(socket: Pick<ByteStream, "remoteAddress" | "localAddress">): void {
+    if (this.wasDialedFromAnotherMachine) return;
+    const { remoteAddress = "", localAddress } = socket;
+    this.wasDialedFromAnotherMachine =
+      remoteAddress !== "" && remoteAddress !== localAddress && !isLoopback(remoteAddress);
   }
 
   /** Records a Raft message that is meant for a member of another cluster. */

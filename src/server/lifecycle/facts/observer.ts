@@ -250,6 +250,7 @@ export class StartupFactCollector {
     if (claim !== null) this.#factsKeptBetweenSteps = factsAfterClaimRpc(this.#factsKeptBetweenSteps, claim);
     return {
       ...this.#factsKeptBetweenSteps,
+      wasDialedFromAnotherMachine: this.#incomingCalls.wasDialedFromAnotherMachine,
       idOfClusterThatBlocksBootstrap: this.#incomingCalls.idOfClusterThatBlocksBootstrap(
         this.#options.intent,
       ),

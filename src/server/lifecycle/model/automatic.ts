@@ -31,6 +31,7 @@ import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import {
   PRE_BOOTSTRAP_WAIT_MS,
+  soleMemberListenMs,
   decideWhetherBootstrapMustWait,
   decideToServeUnlessSplitBrain,
 } from "./clusters.ts";
@@ -128,7 +129,10 @@ function bootstrapStep(context: DecisionContext): StartupStep {
   const id = members.findIndex(({ address }) => address === intent.self.address);
   if (id === -1) return waitStep("noCluster");
   return (
-    decideWhetherBootstrapMustWait(context, PRE_BOOTSTRAP_WAIT_MS) ?? {
+    decideWhetherBootstrapMustWait(
+      context,
+      members.length === 1 ? soleMemberListenMs(context) : PRE_BOOTSTRAP_WAIT_MS,
+    ) ?? {
       kind: "bootstrap",
       id,
       members,

@@ -15,8 +15,15 @@ import { prefersJoiningToBootstrapping } from "./intent.ts";
 import { parseRecoveryOrder } from "./order.ts";
 import { type RecoveryAdvice, type StartupStep, type WaitStep, waitStep } from "./step.ts";
 
-/** How long an empty member listens before it bootstraps. A running cluster calls a restarted member within one second. */
+/** How long an empty member listens before it bootstraps. A running cluster connects to a restarted member in that time. */
 export const PRE_BOOTSTRAP_WAIT_MS = 3000;
+/** On the longest links, the handshakes of that connection take this much longer (rule N6). */
+const WAIT_FOR_FAR_CALLER_MS = 3500;
+
+/** Returns how long a member listens before it bootstraps alone. It has no peers whose survey would reveal a cluster. */
+export function soleMemberListenMs({ rememberedFacts }: StartupFacts): number {
+  return PRE_BOOTSTRAP_WAIT_MS + (rememberedFacts.wasDialedFromAnotherMachine ? WAIT_FOR_FAR_CALLER_MS : 0);
+}
 
 export interface DiscoveredCluster {
   readonly clusterId: string;

@@ -187,6 +187,8 @@ export interface RememberedFacts {
    * bootstrap waits for that cluster to send its member list (facts/callers.ts).
    */
   readonly idOfClusterThatBlocksBootstrap: string | null;
+  /** Whether another machine has connected to the peer port. A far cluster does that seconds before its first message. */
+  readonly wasDialedFromAnotherMachine: boolean;
   /** The last answer of the platform. */
   readonly platformState: PlatformState | null;
 }
@@ -206,6 +208,7 @@ export const NO_REMEMBERED_FACTS: RememberedFacts = {
   lastSeenCluster: null,
   ownAddressInOtherCluster: null,
   idOfClusterThatBlocksBootstrap: null,
+  wasDialedFromAnotherMachine: false,
   platformState: null,
 };
 

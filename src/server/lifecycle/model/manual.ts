@@ -25,7 +25,7 @@
 import { MIN_VOTERS_FOR_REJOIN } from "../../../health/advice.ts";
 import { type MembershipInDiscoveredCluster, findConfirmedClaim, findLostMembership } from "./claims.ts";
 import {
-  PRE_BOOTSTRAP_WAIT_MS,
+  soleMemberListenMs,
   decideWhetherBootstrapMustWait,
   groupPeersByCluster,
   decideToServeUnlessSplitBrain,
@@ -87,7 +87,7 @@ function decideWithoutFiles(intent: ManualMembershipIntent, facts: StartupFacts)
     case "bootstrap": {
       // With several initial members, a survey of them reveals an existing cluster. A single member has no peers to
       // ask, so it waits in case such a cluster contacts it.
-      const listenMs = howToCreateFiles.members.length === 1 ? PRE_BOOTSTRAP_WAIT_MS : 0;
+      const listenMs = howToCreateFiles.members.length === 1 ? soleMemberListenMs(facts) : 0;
       return (
         (rejoinsIfListedByCluster ? decideWhetherBootstrapMustWait(facts, listenMs) : null) ??
         howToCreateFiles
