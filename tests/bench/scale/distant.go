@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -16,17 +17,11 @@ import (
 	"raftkv/tests/harness/launcher"
 )
 
-// distant starts other clusters, whose members reach each other through proxies that delay every byte. 32 callers at the leader
-// and 32 at a follower call at random moments. The figures are their median latencies.
-func distant(t *trial) string {
-	for _, delay := range []time.Duration{40 * time.Millisecond, 300 * time.Millisecond} {
-		apart(t, delay)
-	}
-	return ""
-}
+// roundTrip is large beside the noise of a busy machine.
+const roundTrip = 200 * time.Millisecond
 
-// apart measures a cluster with this round trip between its members.
-func apart(t *trial, delay time.Duration) {
+// distant starts another cluster, whose members reach each other through proxies that delay every byte. Its figures are round trips.
+func distant(t *trial) string {
 	var listeners []net.Listener
 	config := t.Config
 	config.Directory = must(os.MkdirTemp(filepath.Dir(t.Directory), "cluster"))
@@ -34,14 +29,94 @@ func apart(t *trial, delay time.Duration) {
 	config.Proxy = func(address string) string {
 		listener := must(net.Listen("tcp", "127.0.0.1:0"))
 		listeners = append(listeners, listener)
-		go proxy(listener, address, delay/2)
+		go proxy(listener, address, roundTrip/2)
 		return listener.Addr().String()
 	}
 	far := serve(launcher.New(config))
+	farDoor := config.Proxy(strings.TrimPrefix(strings.TrimPrefix(far.Members[0].ClientURL, "http://"), "https://"))
 	for _, listener := range listeners {
 		defer listener.Close()
 	}
 	defer far.end()
+	smallCalls(t, far)
+	rareCalls(t, far)
+	handovers(t, far)
+	farClient(t, far, farDoor)
+	return ""
+}
+
+func (t *trial) addRoundTrips(what string, took time.Duration) {
+	t.figures = append(t.figures, figure{Unit: "round trips for " + what, Value: float64(took) / float64(roundTrip)})
+}
+
+// usualTime returns the median time of five calls, each after a rest.
+func usualTime(rest time.Duration, call func(context.Context)) time.Duration {
+	var took []time.Duration
+	for range 5 {
+		time.Sleep(rest)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		began := time.Now()
+		call(ctx)
+		took = append(took, time.Since(began))
+		cancel()
+	}
+	slices.Sort(took)
+	return took[len(took)/2]
+}
+
+// rareCalls measures single calls at a follower of an idle cluster.
+func rareCalls(t, far *trial) {
+	leading, _ := far.leader()
+	leader, follower := far.connect(leading), far.connect((leading+1)%members)
+	defer leader.Close()
+	defer follower.Close()
+	for _, kilobytes := range []int{100, 1000} {
+		took := usualTime(1500*time.Millisecond, func(ctx context.Context) { must(follower.Put(ctx, "large", noise[:1000*kilobytes])) })
+		t.addRoundTrips(fmt.Sprintf("a put of %d kB at a follower, after 1.5 s of rest", kilobytes), took)
+	}
+	events := follower.Watch(context.Background(), "watched")
+	t.addRoundTrips("a put at the leader and its event at a follower", usualTime(2*roundTrip, func(ctx context.Context) {
+		must(leader.Put(ctx, "watched", "x"))
+		<-events
+	}))
+}
+
+// handovers moves the leadership from member to member.
+func handovers(t, far *trial) {
+	var clients []*etcd.Client
+	var ids []uint64
+	for at, member := range far.Members {
+		client := far.connect(at)
+		defer client.Close()
+		clients = append(clients, client)
+		ids = append(ids, must(client.Status(context.Background(), member.ClientURL)).Header.MemberId)
+	}
+	leading, _ := far.leader()
+	t.addRoundTrips("a handover and the first put", usualTime(2*time.Second, func(ctx context.Context) {
+		next := (leading + 1) % members
+		must(clients[leading].MoveLeader(ctx, ids[next]))
+		must(clients[next].Put(ctx, "first", "x"))
+		leading = next
+	}))
+}
+
+// farClient calls the leader through `door`, a proxy in front of member 0.
+func farClient(t, far *trial, door string) {
+	if leading, _ := far.leader(); leading != 0 {
+		leader := far.connect(leading)
+		defer leader.Close()
+		must(leader.MoveLeader(context.Background(), must(leader.Status(context.Background(), far.Members[0].ClientURL)).Header.MemberId))
+	}
+	client := far.connect(0)
+	defer client.Close()
+	client.SetEndpoints(door)
+	t.addRoundTrips("a far client's put of 100 kB at the leader", usualTime(roundTrip, func(ctx context.Context) {
+		must(client.Put(ctx, "large", noise[:100_000]))
+	}))
+}
+
+// smallCalls lets 32 callers at the leader and 32 at a follower call at random moments, and measures their median latencies.
+func smallCalls(t, far *trial) {
 	leading, _ := far.leader()
 	clients := []*etcd.Client{far.connect(leading), far.connect((leading + 1) % members)}
 	defer clients[0].Close()
@@ -62,21 +137,20 @@ func apart(t *trial, delay time.Duration) {
 		}},
 	}
 	for _, kind := range calls {
-		for at, median := range medians(t, clients, delay, kind.call) {
-			unit := fmt.Sprintf("ms for a %s at %s, %v apart", kind.name, []string{"the leader", "a follower"}[at], delay)
-			t.figures = append(t.figures, figure{Unit: unit, Value: median.Seconds() * 1000})
+		for at, median := range medians(t, clients, kind.call) {
+			t.addRoundTrips(fmt.Sprintf("a %s at %s", kind.name, []string{"the leader", "a follower"}[at]), median)
 		}
 	}
 }
 
 // medians returns the median latency at each client. The first half of the time is left out.
-func medians(t *trial, clients []*etcd.Client, delay time.Duration, call func(context.Context, *etcd.Client, int) error) (all []time.Duration) {
-	half := time.Second + 4*delay
+func medians(t *trial, clients []*etcd.Client, call func(context.Context, *etcd.Client, int) error) (all []time.Duration) {
+	half := time.Second + 4*roundTrip
 	began := time.Now()
 	var lock sync.Mutex
 	took := make([][]time.Duration, len(clients))
 	stop := t.repeat(64, func(ctx context.Context, caller, i int) error {
-		time.Sleep(rand.N(2 * delay))
+		time.Sleep(rand.N(2 * roundTrip))
 		at, called := caller%len(clients), time.Now()
 		err := call(ctx, clients[at], i)
 		lock.Lock()
