@@ -6,6 +6,7 @@ import {
   LIFECYCLE_FAULTS,
   RANDOM_FAULTS,
   NETWORK_FAULTS,
+  SITE_FAULTS,
   RESIZING_FAULTS,
   STANDBY_FAULTS,
   TARGETED_FAULTS,
@@ -33,6 +34,7 @@ export const settingsSchema = lazyZodSchema((z) => {
           ...BACKUP_FAULTS,
           ...STANDBY_FAULTS,
           ...NETWORK_FAULTS,
+          ...SITE_FAULTS,
           ...RESIZING_FAULTS,
         ]),
       )

@@ -1,10 +1,17 @@
 /** Describes simulation settings as text, and computes the difference between two sets of settings. */
-import { isResizingRun, enabledNetworkFaults, type SimulationSettings } from "./settings.ts";
+import {
+  isResizingRun,
+  enabledNetworkFaults,
+  enabledSiteFaults,
+  type SimulationSettings,
+} from "./settings.ts";
 import { pluralize } from "../base/format.ts";
 
 /** Returns a human-readable summary: sizes first, then the faults. */
 export function describeSettings(settings: SimulationSettings): readonly string[] {
   if (settings.lifecycle !== null) {
+    if (enabledSiteFaults(settings).length > 0)
+      return [`a cluster of ${settings.servers} at three sites`, `faults: ${settings.lifecycle.join(", ")}`];
     const faults = ["outages", ...settings.lifecycle].join(", ");
     if (isResizingRun(settings))
       return [`a StatefulSet of up to ${settings.servers} pods`, `faults: ${faults}`];

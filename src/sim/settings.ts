@@ -21,6 +21,8 @@ import {
   PARTITION_FAULTS,
   RESIZING_FAULTS,
   ROUND_OUTCOMES,
+  SITE_FAULTS,
+  type SiteFault,
   STANDBY_FAULTS,
   type LifecycleEventKind,
   RANDOM_FAULTS,
@@ -62,12 +64,17 @@ export function settingsFromSeed(seed: number): SimulationSettings {
   if (seed % 32 === 22) return { ...lifecycleSettingsFromSeed(seed), lifecycle: STANDBY_FAULTS, servers: 3 };
   if (seed % 16 === 14) return { ...lifecycleSettingsFromSeed(seed), lifecycle: NETWORK_FAULTS };
   if (seed % 32 === 18) return { ...lifecycleSettingsFromSeed(seed), lifecycle: RESIZING_FAULTS, servers: 5 };
+  if (seed % 32 === 15) return { ...lifecycleSettingsFromSeed(seed), lifecycle: SITE_FAULTS };
   return seed % 4 === 0 ? lifecycleSettingsFromSeed(seed) : engineSettingsFromSeed(seed);
 }
 
 /** Returns the enabled DNS, address and connection faults. If any is enabled, the run uses host names in its peer URLs. */
 export function enabledNetworkFaults({ lifecycle }: SimulationSettings): readonly NetworkFault[] {
   return NETWORK_FAULTS.filter((kind) => lifecycle?.includes(kind));
+}
+
+export function enabledSiteFaults({ lifecycle }: SimulationSettings): readonly SiteFault[] {
+  return SITE_FAULTS.filter((kind) => lifecycle?.includes(kind));
 }
 
 export function isResizingRun({ lifecycle }: SimulationSettings): boolean {
@@ -171,6 +178,7 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
  */
 export function enabledFaults(settings: SimulationSettings): readonly FaultKind[] {
   if (settings.lifecycle !== null) {
+    if (enabledSiteFaults(settings).length > 0) return [...settings.lifecycle, "recovered"];
     const meetings = settings.lifecycle.includes("plainText") ? ACCESS_MEETINGS : [];
     return [...settings.lifecycle, ...meetings, ...OUTAGES, ...ROUND_OUTCOMES];
   }

@@ -28,6 +28,7 @@ export type CheckedProperty =
   | "Foreign files are untouched"
   | "Everything is served again"
   | "A majority serves"
+  | "Leader stays"
   | "One cluster"
   | "Wanted size is reached"
   | "Wanted members stay"

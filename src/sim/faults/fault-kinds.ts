@@ -202,6 +202,14 @@ export const NETWORK_FAULTS = [
   "connectionsReset",
   "rebooted",
 ] as const;
+/** The faults of sites/site-rounds.ts. If the settings enable one, the members are far apart, and meet only these faults. */
+export const SITE_FAULTS = [
+  "distancesChanged",
+  "farLeaderSilent",
+  "farLeaderKilled",
+  "farLeaderStopped",
+  "allSitesRestarted",
+] as const;
 /** The scenarios that test cluster resizing. Each round of resizing/resizing-rounds.ts runs one of them. */
 export const RESIZING_EVENTS = [
   "resized",
@@ -263,10 +271,12 @@ export type BackupFault = (typeof BACKUP_FAULTS)[number];
 export type StandbyReplicationFault = (typeof STANDBY_REPLICATION_FAULTS)[number];
 export type TakeoverFault = (typeof TAKEOVER_FAULTS)[number];
 export type NetworkFault = (typeof NETWORK_FAULTS)[number];
+export type SiteFault = (typeof SITE_FAULTS)[number];
 export type ResizingFault = (typeof RESIZING_FAULTS)[number];
 export type LifecycleFault =
   | ResizingFault
   | NetworkFault
+  | SiteFault
   | BackupFault
   | StandbyReplicationFault
   | TakeoverFault
@@ -331,6 +341,7 @@ export const FAULT_KINDS = [
   ...BACKUP_FAULTS,
   ...STANDBY_FAULTS,
   ...NETWORK_FAULTS,
+  ...SITE_FAULTS,
   ...RESIZING_FAULTS,
   ...OUTAGES,
   ...ROUND_OUTCOMES,

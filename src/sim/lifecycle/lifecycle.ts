@@ -13,10 +13,17 @@ import { auditQuietSite } from "../checks/quiet/quiet-site.ts";
 import { check, type Violation, errorToViolation, type CheckedProperty } from "../checks/violation.ts";
 import type { SimEnvironment } from "../environment.ts";
 import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS, type LifecycleFault } from "../faults/fault-kinds.ts";
-import { enabledFaults, isResizingRun, enabledNetworkFaults, type SimulationSettings } from "../settings.ts";
+import {
+  enabledFaults,
+  isResizingRun,
+  enabledNetworkFaults,
+  enabledSiteFaults,
+  type SimulationSettings,
+} from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
 import { runOutageRound } from "../outages/outage-rounds.ts";
 import { runResizingRounds } from "../resizing/resizing-rounds.ts";
+import { SiteRounds } from "../sites/site-rounds.ts";
 import { StandbyFaultRounds } from "../standby/standby-rounds.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
@@ -95,10 +102,10 @@ export class LifecycleRun {
     const { timeline, settings, faultCounter, fail } = this.#environment;
     let isOver = false;
     const rounds = Math.ceil(settings.faultPhaseUs / ROUND_DURATION_US);
-    void this.#runRoundsReplacingLostClusters(
-      1,
-      enabledNetworkFaults(settings).length > 0 || isResizingRun(settings) ? 0 : rounds,
-    )
+    const needsPeers =
+      enabledNetworkFaults(settings).length + enabledSiteFaults(settings).length > 0 ||
+      isResizingRun(settings);
+    void this.#runRoundsReplacingLostClusters(1, needsPeers ? 0 : rounds)
       .then(() => this.#runRoundsReplacingLostClusters(settings.servers, rounds))
       .then(() => callPlainTextMembersAsStranger(this.#environment))
       .finally(() => (isOver = true));
@@ -159,6 +166,12 @@ export class LifecycleRun {
     }
     if (isResizingRun(settings)) {
       await runResizingRounds(site, this.#outcomeCounts, this.#roundsLeft);
+      this.#roundsLeft = 0;
+      return auditQuietSite(site);
+    }
+    const [siteFault, ...otherSiteFaults] = enabledSiteFaults(settings);
+    if (siteFault !== undefined) {
+      await new SiteRounds(site, this.#outcomeCounts).run([siteFault, ...otherSiteFaults], this.#roundsLeft);
       this.#roundsLeft = 0;
       return auditQuietSite(site);
     }

@@ -1,7 +1,7 @@
 import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules N1 to N5: each of these stops a majority that could serve. */
+/** Rules N1 to N5, and E18: each of these stops a majority that could serve. */
 export const outageMutants: readonly Mutant[] = [
   {
     name: "election-needs-dns",
@@ -22,5 +22,23 @@ export const outageMutants: readonly Mutant[] = [
     ],
     focus: among(3, "namesSilent"),
     caughtBy: "accepts no write",
+  },
+  {
+    name: "far-candidates-cross",
+    seed: 1,
+    rule: "E18",
+    violates: "Leader stays",
+    what: "Far members campaign at the same moment, and without a ranking.",
+    file: "src/engine/raft/distance.ts",
+    find: "const ROUND_TRIPS_PER_MAX_TIMEOUT = 4;",
+    replace: "const ROUND_TRIPS_PER_MAX_TIMEOUT = 2;",
+    also: [
+      {
+        file: "src/engine/raft/distance.ts",
+        find: "export const LONG_ROUND_TRIP_TICKS = 0.5;",
+        replace: "export const LONG_ROUND_TRIP_TICKS = Infinity;",
+      },
+    ],
+    focus: among(3, "farLeaderSilent"),
   },
 ];

@@ -27,7 +27,10 @@ export class TcpNetwork {
   /** Returns whether a firewall refuses new connections between two hosts. */
   rejectsConnections: (from: string, to: string) => boolean = () => false;
   /** Returns how long the next packet from this socket takes. */
-  latencyUs: (sender: SimSocket) => number = () => this.randomLatencyUs();
+  latencyUs: (sender: SimSocket) => number = ({ process, peer }) =>
+    this.randomLatencyUs() + this.distanceUs(process.host, peer.process.host);
+  /** Returns how much longer a packet takes because its two hosts stand at different sites. */
+  distanceUs: (from: string, to: string) => number = () => 0;
   onCallArrived: ((arrived: ArrivedCall) => void) | null = null;
   /** Maps a host to the hosts that it cannot reach, although other hosts can. */
   readonly unreachableHostsBySender: Map<string, readonly string[]> = new Map();
@@ -106,7 +109,8 @@ export class TcpNetwork {
       if (host === null || this.isCut(process.host, host) || this.isCut(host, process.host))
         return retry(attempt);
       const listener = this.ports.get(`${host}:${port}`);
-      if (listener === undefined) return fail("ECONNREFUSED", this.randomLatencyUs());
+      if (listener === undefined)
+        return fail("ECONNREFUSED", this.randomLatencyUs() + this.distanceUs(host, process.host));
       const client = new SimSocket(process, (this.#lastClientPort += 1), handler, data);
       new SimSocket(listener.process, port, listener.handler, undefined).accept(client);
     };
@@ -117,7 +121,10 @@ export class TcpNetwork {
       this.#unansweredSyns.add(again);
       this.environment.timeline.schedule(1000 * delayMs, again);
     };
-    this.environment.timeline.schedule(this.environment.settings.network.latencyMinUs, () => sendSyn(0));
+    const distanceUs = this.distanceUs(process.host, this.simDns.hostAt(ip) ?? "");
+    this.environment.timeline.schedule(this.environment.settings.network.latencyMinUs + distanceUs, () =>
+      sendSyn(0),
+    );
   }
 
   /** Sends all dropped packets again now, instead of after TCP's backoff. */

@@ -1,0 +1,124 @@
+/**
+ * Checks rule E18 on whole members with the default timeouts. They stand at sites with unequal round trips of up to half
+ * a second. A leader must be elected and stay, and its loss may cost only two terms.
+ */
+import { defaultConfig } from "../../base/config/config.ts";
+import { check } from "../checks/violation.ts";
+import type { SiteFault } from "../faults/fault-kinds.ts";
+import { WorkloadClients, type OutcomeCounts } from "../lifecycle/clients.ts";
+import type { SimMachine } from "../lifecycle/machine.ts";
+import type { ClusterSite } from "../lifecycle/site.ts";
+import { PHASE_EVENT_SUBJECT } from "../trace.ts";
+
+const ROUND_TRIPS_MS = [2, 30, 80, 150, 250, 330, 500] as const;
+const SITE_COUNT = 3;
+/** Enough to measure the links anew, to connect, and to hold a few elections. */
+const ELECTION_DEADLINE_MS = 15_000;
+const QUIET_TIME_MS = 6000;
+const MAX_TERMS_PER_LOST_LEADER = 2;
+
+interface Leadership {
+  readonly machine: SimMachine;
+  readonly term: number;
+}
+
+export class SiteRounds {
+  readonly #site: ClusterSite;
+  readonly #clients: WorkloadClients;
+
+  constructor(site: ClusterSite, outcomeCounts: OutcomeCounts) {
+    this.#site = site;
+    this.#clients = new WorkloadClients(site, outcomeCounts);
+  }
+
+  /** Rejects with Violation. */
+  async run(kinds: readonly [SiteFault, ...SiteFault[]], rounds: number): Promise<void> {
+    const site = this.#site;
+    const { random, faultCounter, recordTraceEvent, fail } = site.environment;
+    for (const machine of site.machines) machine.config = defaultConfig();
+    this.#drawDistances();
+    await site.bootstrap();
+    this.#clients.run().catch(fail);
+    for (let left = rounds; left > 0; left--) {
+      recordTraceEvent({ subject: PHASE_EVENT_SUBJECT, what: "members are far apart" });
+      const leadership = await this.#checkLeaderStays();
+      const kind = random.pick(kinds);
+      site.traceOperatorAction(kind);
+      faultCounter.increment(kind);
+      await this.#inject(kind, leadership);
+      await this.#awaitAllServing();
+      faultCounter.increment("recovered");
+    }
+    await this.#checkLeaderStays();
+    // The audit that follows needs a moment without a heartbeat in flight.
+    site.network.distanceUs = () => 0;
+  }
+
+  /** The round trips between sites are drawn one by one, so that the direct way may be longer than a detour. */
+  #drawDistances(): void {
+    const { machines, network, environment } = this.#site;
+    const tripsMs = Array.from({ length: SITE_COUNT }, () => environment.random.pick(ROUND_TRIPS_MS));
+    const siteOf = new Map(machines.map(({ host }, at) => [host, at % SITE_COUNT]));
+    this.#site.traceOperatorAction(`the sites are ${tripsMs.join(", ")} ms apart`);
+    network.distanceUs = (from, to) => {
+      const [a, b] = [siteOf.get(from), siteOf.get(to)];
+      return a === undefined || b === undefined || a === b ? 0 : 500 * (tripsMs[a + b - 1] ?? 0);
+    };
+  }
+
+  async #inject(kind: SiteFault, { machine, term }: Leadership): Promise<void> {
+    const site = this.#site;
+    if (kind === "distancesChanged") {
+      this.#drawDistances();
+      return site.sleep(ELECTION_DEADLINE_MS);
+    }
+    if (kind === "allSitesRestarted") {
+      for (const each of site.machines) each.kill();
+      return site.startInRandomOrder(1000);
+    }
+    if (kind === "farLeaderSilent") site.isolatedHosts.add(machine.host);
+    else if (kind === "farLeaderKilled") machine.kill();
+    else await machine.stop();
+    const next = await this.#awaitLeader(site.machines.filter((each) => each !== machine));
+    check("Leader stays", next.term - term <= MAX_TERMS_PER_LOST_LEADER, () => {
+      return `the loss of the leader of term ${term} took until term ${next.term}`;
+    });
+    site.isolatedHosts.clear();
+    machine.start();
+  }
+
+  async #checkLeaderStays(): Promise<Leadership> {
+    const site = this.#site;
+    const first = await this.#awaitLeader(site.machines);
+    await site.sleep(QUIET_TIME_MS);
+    const last = await this.#awaitLeader(site.machines);
+    check("Leader stays", last.term === first.term, () => {
+      return `without a fault, the term rose from ${first.term} to ${last.term}`;
+    });
+    return last;
+  }
+
+  /** Resolves when one of the machines leads, and has acknowledged a write. */
+  async #awaitLeader(machines: readonly SimMachine[]): Promise<Leadership> {
+    const site = this.#site;
+    const deadlineMs = site.clock.nowMs() + ELECTION_DEADLINE_MS;
+    for (; ; await site.sleep(100)) {
+      const statuses = await site.statusesOf(machines);
+      for (const [at, machine] of machines.entries()) {
+        const status = statuses[at];
+        if (status?.role === "leader" && (await this.#clients.put(machine)))
+          return { machine, term: status.term };
+      }
+      check("A majority serves", site.clock.nowMs() < deadlineMs, () => {
+        return `no leader accepts a write for ${ELECTION_DEADLINE_MS / 1000} s`;
+      });
+    }
+  }
+
+  async #awaitAllServing(): Promise<void> {
+    for (const machine of this.#site.machines)
+      await this.#site.requireEventually(`${machine.host} serves all writes`, () =>
+        this.#clients.votesAndServesAllWrites(machine),
+      );
+  }
+}
