@@ -34,8 +34,11 @@ const APPEND_ENTRIES_TIMEOUT_MS = 1000;
  * at this rate, because a single entry can be far larger than a normal batch.
  */
 const ASSUMED_DISK_BYTES_PER_MS = 2048;
-/** The ReadIndex timeout can be short, because a leader either confirms its leadership within a round trip or soon loses it. */
-const READ_INDEX_TIMEOUT_MS = 500;
+/**
+ * A leader either confirms its leadership within a round trip of its own, or soon loses it. That round trip is unknown
+ * here, and may take a second even if the leader is near.
+ */
+const READ_INDEX_TIMEOUT_MS = 1500;
 /** How long the receiver may show no progress before a snapshot chunk counts as lost. */
 const SNAPSHOT_CHUNK_TIMEOUT_MS = 5000;
 /**

@@ -1,5 +1,6 @@
 /** Seeds with situations that fewer than one run in a thousand has. A change of the simulator may give them other runs. */
 export const RARE_SEEDS: Readonly<Record<number, string>> = {
+  399: "a learner is near its leader, which is far from the other voter",
   31576: "a member rejoins a forced cluster, and loses its log while its snapshot lists only itself",
   31773: "a member with a damaged users file reaches only a peer that has missed AuthEnable",
   31845: "a member that lags lists its leases with the newer users of its peers",

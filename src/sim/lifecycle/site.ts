@@ -47,6 +47,8 @@ export class ClusterSite {
   readonly isolatedHosts: Set<string>;
   expectedClusterId = "";
   isAuthEnabled = false;
+  /** The deadline of calls to etcd's API. */
+  callTimeoutMs: number = CALL_TIMEOUT_MS;
   #expectedEtcdClusterId = 0n;
 
   /** If `neighbour` is given, the new cluster shares that cluster's network. */
@@ -155,7 +157,7 @@ export class ClusterSite {
         grpc,
         grpcPathForMethod(method),
         frameMessage(body),
-        { timeoutMs: CALL_TIMEOUT_MS },
+        { timeoutMs: this.callTimeoutMs },
         (answer, { error }) => {
           grpc.close();
           resolve(answer === null ? (error?.message ?? "") : new ProtoFields(answer));

@@ -14,6 +14,8 @@ const ROUND_TRIPS_MS = [2, 30, 80, 150, 250, 330, 500] as const;
 const SITE_COUNT = 3;
 /** Enough to measure the links anew, to connect, and to hold a few elections. */
 const ELECTION_DEADLINE_MS = 15_000;
+/** The default of etcdctl. */
+const CALL_TIMEOUT_MS = 5000;
 const QUIET_TIME_MS = 6000;
 const MAX_TERMS_PER_LOST_LEADER = 2;
 
@@ -36,6 +38,7 @@ export class SiteRounds {
     const site = this.#site;
     const { random, faultCounter, recordTraceEvent, fail } = site.environment;
     for (const machine of site.machines) machine.config = defaultConfig();
+    site.callTimeoutMs = CALL_TIMEOUT_MS;
     this.#drawDistances();
     await site.bootstrap();
     this.#clients.run().catch(fail);

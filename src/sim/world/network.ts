@@ -16,8 +16,8 @@ import { TcpNetwork } from "./os/tcp-network.ts";
 import type { SimProcess } from "./process.ts";
 
 /**
- * The RPC timeouts are the same as in production, except that snapshot chunks time out sooner. Unlike TCP, this network
- * never retransmits a lost chunk, so waiting longer would only delay the retry.
+ * The RPC timeouts are the same as in production, except that ReadIndex and snapshot chunks time out sooner. Unlike TCP,
+ * this network never retransmits a lost message, so waiting longer would only delay the retry.
  */
 const PRE_VOTE_TIMEOUT_MS = 300;
 const APPEND_ENTRIES_TIMEOUT_MS = 1000;
