@@ -184,6 +184,8 @@ export class LifecycleRun {
     if (first !== undefined) {
       for (let left = OUTAGE_ROUND_COUNT_MULTIPLIER * this.#roundsLeft; left > 0; left--)
         await runOutageRound(site, clients, [first, ...others]);
+      // Such a connection rightly holds half a frame until its keepalive ends it, which takes longer than the audit.
+      site.network.expireForgottenConnections();
       this.#roundsLeft = 0;
       return auditQuietSite(site);
     }

@@ -147,13 +147,22 @@ export class TcpNetwork {
     this.#conntrackFlushedAtUsByHost.set(host, this.environment.timeline.nowUs);
   }
 
+  /** Ends the connections that a firewall has forgotten, as keepalives do within minutes. */
+  expireForgottenConnections(): void {
+    for (const socket of this.sockets) if (this.#isForgotten(socket)) socket.terminate();
+  }
+
   /** Returns whether the packets that `sender` sends are dropped now. */
-  dropsPackets({ process, peer, openedAtUs }: SimSocket): boolean {
+  dropsPackets(sender: SimSocket): boolean {
+    return this.#isForgotten(sender) || this.isCut(sender.process.host, sender.peer.process.host);
+  }
+
+  #isForgotten({ process, peer, openedAtUs }: SimSocket): boolean {
     const forgottenAtUs = Math.max(
       this.#conntrackFlushedAtUsByHost.get(process.host) ?? 0,
       this.#conntrackFlushedAtUsByHost.get(peer.process.host) ?? 0,
     );
-    return openedAtUs < forgottenAtUs || this.isCut(process.host, peer.process.host);
+    return openedAtUs < forgottenAtUs;
   }
 
   randomLatencyUs(): number {
