@@ -159,9 +159,15 @@ export class StoreAccess {
     {
       isChange = false,
       urgency = null,
-    }: { readonly isChange?: boolean; readonly urgency?: HooksToAvoidWaitingForApply | null } = {},
+      confirmsLeadership = true,
+    }: {
+      readonly isChange?: boolean;
+      readonly confirmsLeadership?: boolean;
+      readonly urgency?: HooksToAvoidWaitingForApply | null;
+    } = {},
   ): (call: StoreCaller, request: Buffer, needs: GetRequiredPermissions) => Promise<Buffer> {
     this.#routing.forwardHandler.registerHandler(path, answerer, urgency);
+    if (!confirmsLeadership) this.#routing.forwardHandler.skipConfirmationOfLeadership(path);
     return async (call, request, needs) => {
       const asker: LeaderOnlyRequestOptions = {
         deadlineMs: this.#beginRaftWaitAndGetDeadline(call),

@@ -60,6 +60,7 @@ export class ForwardHandler {
   readonly #node: Node;
   readonly #handlersByTopic = new Map<string, LeaderOnlyRequestHandler>();
   readonly #hooksToAvoidApplyWaitByTopic = new Map<string, HooksToAvoidWaitingForApply>();
+  readonly #topicsWithoutConfirmation = new Set<string>();
 
   constructor(node: Node) {
     this.#node = node;
@@ -72,6 +73,11 @@ export class ForwardHandler {
   ): void {
     this.#handlersByTopic.set(topic, answerer);
     if (urgency !== null) this.#hooksToAvoidApplyWaitByTopic.set(topic, urgency);
+  }
+
+  /** Saves a round trip for a request that has no effect at a deposed leader, and whose answer depends on no entry. */
+  skipConfirmationOfLeadership(topic: string): void {
+    this.#topicsWithoutConfirmation.add(topic);
   }
 
   /**
@@ -97,7 +103,7 @@ export class ForwardHandler {
     reply: (reply: ForwardReply) => void,
   ): LogPosition | null {
     const node = this.#node;
-    let refusal = this.#checkLeadershipAndAuthIndex(checkedIndex);
+    let refusal = this.#checkLeadershipAndAuthIndex(this.#countingNoopAsChecked(checkedIndex));
     let [accepted, settled] = [0, 0];
     let last: LogPosition | null = null;
     let isCommitted = true;
@@ -157,7 +163,7 @@ export class ForwardHandler {
     const node = this.#node;
     const urgency = this.#hooksToAvoidApplyWaitByTopic.get(topic);
     let leads = node.status().role === "leader";
-    if (leads) {
+    if (leads && !this.#topicsWithoutConfirmation.has(topic)) {
       urgency?.onRequestArrived(body);
       const { majorityAcknowledged, waitUntilApplied } = node.confirmLeadership(asker);
       leads = await majorityAcknowledged;
@@ -186,6 +192,15 @@ export class ForwardHandler {
       if (error instanceof GrpcError) return error;
       throw error;
     }
+  }
+
+  /**
+   * A new leader's no-op changes neither rights nor quotas. So if the writer and this leader have applied all before it,
+   * writes need not wait a round trip for its commit.
+   */
+  #countingNoopAsChecked(checkedIndex: number): number {
+    const isJustBeforeNoop = checkedIndex + 1 === this.#node.status().noopIndex;
+    return isJustBeforeNoop && this.#node.appliedIndex >= checkedIndex ? checkedIndex + 1 : checkedIndex;
   }
 
   #checkLeadershipAndAuthIndex(checkedIndex: number): LeaderRefusal | null {

@@ -77,12 +77,16 @@ export function clusterChangeMethods(
     const outcome = await context.audit.runChangeAttributedTo({ kind: "transfer" }, author, () =>
       node.transferLeadership(to),
     );
-    if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self"))
-      return EMPTY_RESPONSE;
+    if (outcome.kind === "done") return EMPTY_RESPONSE;
+    if (outcome.kind === "refused" && outcome.why === "self") {
+      if (await node.confirmLeadership().majorityAcknowledged) return EMPTY_RESPONSE;
+      throw etcdError("request timed out");
+    }
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
   const askToTransfer = access.registerHandlerToRunOnLeader(RPC.Maintenance.MoveLeader.path, transfer, {
     isChange: true,
+    confirmsLeadership: false,
   });
   const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_PERMISSIONS_REQUIRED);
 
