@@ -64,6 +64,8 @@ class PeerStats {
   answeredLastRequest = false;
   /** The round-trip time of the last heartbeat, or null if there was none since this member became leader. */
   roundTripMs: number | null = null;
+  /** The shortest of the recent round trips, as of the last heartbeat. */
+  distanceMs = 0;
 }
 
 export class PeerMetrics {
@@ -152,6 +154,7 @@ export class PeerMetrics {
   #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number, expectedMs: number): void {
     peer.roundTripDurations.observe(roundTripMs);
     peer.roundTripMs = roundTripMs;
+    if (expectedMs < Infinity) peer.distanceMs = expectedMs;
     peer.consecutiveSlowRoundTrips =
       roundTripMs > expectedMs + SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
     if (peer.consecutiveSlowRoundTrips >= SLOW_ROUND_TRIPS_TO_FLAG_LINK)
@@ -226,6 +229,11 @@ export class PeerMetrics {
         "etcd_network_peer_round_trip_time_seconds",
         "How long heartbeats take.",
         by("To", (peer) => peer.roundTripDurations),
+      ),
+      gauge(
+        "raftkv_peer_distance_seconds",
+        "The shortest of the recent round trips to a follower.",
+        by("To", (peer) => peer.distanceMs / 1000),
       ),
       counter(
         "etcd_network_peer_sent_failures_total",

@@ -72,12 +72,12 @@ groups:
           description: "{{ $labels.job }} has lost its leader repeatedly within 15 minutes. raftkv events shows the causes."
       - alert: RaftKVLinkSlow
         expr: >-
-          rate(etcd_network_peer_round_trip_time_seconds_sum[5m]) / rate(etcd_network_peer_round_trip_time_seconds_count[5m]) > 0.15
-          and ignoring (To) raftkv_connections
+          rate(etcd_network_peer_round_trip_time_seconds_sum[5m]) / rate(etcd_network_peer_round_trip_time_seconds_count[5m])
+          - raftkv_peer_distance_seconds > 0.15
         for: 10m
         labels: { severity: warning }
         annotations:
-          description: "Heartbeats from {{ $labels.instance }} to member {{ $labels.To }} take over 150 ms. Check the network, and the load of both."
+          description: "Heartbeats from {{ $labels.instance }} to member {{ $labels.To }} take over 150 ms longer than the distance explains. Check the network, and the load of both."
       # The wait is longer than the window, so that one burst of errors raises no alert.
       - alert: RaftKVCallsFailing
         expr: rate(raftkv_calls_failed_total[5m]) / rate(raftkv_calls_total[5m]) > 0.05

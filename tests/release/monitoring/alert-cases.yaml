@@ -333,7 +333,13 @@ tests:
         }
   - interval: 1m
     input_series:
-      - { series: 'raftkv_connections{instance="a"}', values: "1x50" }
+      - { series: 'raftkv_peer_distance_seconds{instance="a",To="b"}', values: "0.001x50" }
+      - { series: 'raftkv_peer_distance_seconds{instance="a",To="far"}', values: "0.29x50" }
+      - { series: 'etcd_network_peer_round_trip_time_seconds_sum{instance="a",To="far"}', values: "0+30x50" }
+      - {
+          series: 'etcd_network_peer_round_trip_time_seconds_count{instance="a",To="far"}',
+          values: "0+100x50",
+        }
       - {
           series: 'etcd_network_peer_round_trip_time_seconds_sum{instance="a",To="b"}',
           values: "0+10x20 220+20x30",
