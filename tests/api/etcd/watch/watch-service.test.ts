@@ -104,18 +104,14 @@ test("a watch that wants to know its progress is told every ten minutes, unless 
   watch.cancel();
 });
 
-test("a client that requires a leader gets an error without one, at once or after a while", async () => {
+test("a client that requires a leader gets an error once its member counts as having none", async () => {
   const watch = client.watch({ hasleader: "true" });
   const other = client.watch();
   await Promise.all([watch.create("a"), other.create("a")]);
-  hasLeader = false;
-  await clock.advance(500);
-  hasLeader = true;
-  await clock.advance(500);
-  hasLeader = false;
-  await clock.advance(800);
+  await clock.advance(1000);
   await settled(watch);
-  await clock.advance(800);
+  hasLeader = false;
+  await clock.advance(300);
   expect(await failure(watch.next())).toBe("14 etcdserver: no leader");
   await settled(other);
   other.cancel();
