@@ -47,6 +47,10 @@ const SNAPSHOT_CHUNK_TIMEOUT_MS = 5000;
  */
 const LAST_SNAPSHOT_CHUNK_TIMEOUT_MS = 60_000;
 const RECONNECT_INTERVAL_MS = 500;
+/** The narrowest link on which heartbeats must pass: 1 Mbit/s. */
+const NARROWEST_LINK_BYTES_PER_MS = 125;
+/** The time between heartbeats with the default settings, at most. */
+const HEARTBEAT_INTERVAL_MS = 100;
 /** From this round trip on, a handshake would noticeably delay the first write after a change of leader. */
 const KEEP_ENTRY_CONNECTION_FROM_MS = 5;
 
@@ -60,6 +64,8 @@ export interface PeerClients {
   readonly snapshotClient: RpcClient<"KeyValueStore">;
   /** When the peer last read part of a large request, as a `performance.now()` time, or null if it never has. */
   lastSendProgressAtMs: number | null;
+  /** Whether this member last called the peer as its leader, and not as its follower. */
+  isCalledAsLeader: boolean;
 }
 
 /** Receives traffic counts and slow-link reports for each peer. */
@@ -139,6 +145,7 @@ export class PeerTransport implements Transport {
         return;
       }
       case "appendEntries": {
+        peer.isCalledAsLeader = false;
         const args = appendEntriesRequestToWire(request, this.#clusterId, to);
         const connection =
           request.entries.length === 0 ? peer.clientForControlMessages : peer.clientForLogEntries;
@@ -227,9 +234,11 @@ export class PeerTransport implements Transport {
     flushConnections();
   }
 
-  /** Returns the connections to a member, or null if it is no peer. */
-  clientsOf(id: MemberId): PeerClients | null {
-    return this.#peers.get(id) ?? null;
+  /** Returns the connections for a follower's call to its leader, or null if that is no peer. */
+  clientsOfLeader(id: MemberId): PeerClients | null {
+    const peer = this.#peers.get(id) ?? null;
+    if (peer !== null) peer.isCalledAsLeader = true;
+    return peer;
   }
 
   roundTripMs(to: MemberId): number {
@@ -283,11 +292,23 @@ export class PeerTransport implements Transport {
     return callTimeoutMs(Math.max(leastMs, this.#electionTimeoutMs), roundTripMs);
   }
 
+  /**
+   * The first flights between a leader and all its followers must not cause an election, even if the leader's link has
+   * become as narrow as may be. Entries delay heartbeats, for which a follower waits about half the maximum election
+   * timeout. Forwarded writes delay only replies, for which the leader waits all of it.
+   */
+  #maxFirstFlightBytes({ clientForControlMessages, isCalledAsLeader }: PeerClients): number {
+    const maxTimeoutMs = this.#timeoutMs(0, clientForControlMessages.roundTripMs);
+    const delayMs = (isCalledAsLeader ? maxTimeoutMs : maxTimeoutMs / 2) - HEARTBEAT_INTERVAL_MS;
+    return Math.floor((NARROWEST_LINK_BYTES_PER_MS * delayMs) / Math.max(1, this.#peers.size));
+  }
+
   #connect(id: MemberId, address: string): PeerClients {
     const dialer = this.#dialer.withExpectedMember({ clusterId: this.#clusterId, id });
     const newClient = (pace?: UploadProgressListener): RpcClient<"KeyValueStore"> =>
       new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), { pace });
     const pace: UploadProgressListener = {
+      maxFirstFlightBytes: () => this.#maxFirstFlightBytes(peer),
       onProgress: () => (peer.lastSendProgressAtMs = performance.now()),
       onSlowLink: (bytesPerSecond) => this.#observer?.onSlowLink(id, bytesPerSecond),
     };
@@ -296,6 +317,7 @@ export class PeerTransport implements Transport {
       clientForLogEntries: newClient(pace),
       snapshotClient: newClient(pace),
       lastSendProgressAtMs: null,
+      isCalledAsLeader: false,
     };
     return peer;
   }

@@ -43,15 +43,15 @@ export function newRouterId(): number {
  */
 export class GrpcLeaderLink implements LeaderLink {
   readonly #clusterId: string;
-  readonly #transport: Pick<PeerTransport, "clientsOf" | "reconnect">;
+  readonly #transport: Pick<PeerTransport, "clientsOfLeader" | "reconnect">;
 
-  constructor(clusterId: string, transport: Pick<PeerTransport, "clientsOf" | "reconnect">) {
+  constructor(clusterId: string, transport: Pick<PeerTransport, "clientsOfLeader" | "reconnect">) {
     this.#clusterId = clusterId;
     this.#transport = transport;
   }
 
   forward(to: MemberId, request: ForwardRequest, settle: (reply: ForwardReply | NoReplyCause) => void): void {
-    const peer = this.#transport.clientsOf(to);
+    const peer = this.#transport.clientsOfLeader(to);
     if (peer === null) return void Promise.resolve("unseen" as const).then(settle);
     const { checkedIndex, from } = request;
     const commands: RepeatedFieldWriter = (out, number) => {
@@ -77,7 +77,7 @@ export class GrpcLeaderLink implements LeaderLink {
     request: LeaderOnlyRequest,
     settle: (reply: ReplyToLeaderOnlyRequest | NoReplyCause) => void,
   ): void {
-    const peer = this.#transport.clientsOf(to);
+    const peer = this.#transport.clientsOfLeader(to);
     if (peer === null) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker, author = "" } = request;
     const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];

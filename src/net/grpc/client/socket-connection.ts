@@ -115,11 +115,11 @@ export class SocketConnection implements ClientConnection {
       return !this.isClosed;
     });
     outbox.enablePacing({
+      ...listener,
       onProgress: () => {
         keepWarm.recordProgress(outbox.pacer?.roundTripMs ?? 0);
         listener.onProgress?.();
       },
-      onSlowLink: (bytesPerSecond) => listener.onSlowLink(bytesPerSecond),
     });
   }
 

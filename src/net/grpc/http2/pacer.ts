@@ -98,6 +98,8 @@ const MIN_THROUGHPUT_SAMPLE_DURATION_MS = 2000;
 export interface UploadProgressListener {
   /** Called when the peer has read more of a large message. */
   onProgress?(): void;
+  /** Returns how many bytes may be sent after a pause before the link has confirmed any. The default is no further limit. */
+  maxFirstFlightBytes?(): number;
   /** Called periodically with the measured throughput, as long as the link is slow. */
   onSlowLink(bytesPerSecond: number): void;
 }
@@ -294,6 +296,7 @@ export class UploadPacer {
       this.#windowBytes,
       INITIAL_PACING_WINDOW_BYTES + Math.floor(FIRST_FLIGHT_BYTES_PER_MS * this.#roundTripMs),
       MAX_FIRST_FLIGHT_BYTES,
+      Math.max(INITIAL_PACING_WINDOW_BYTES, this.#progressListener.maxFirstFlightBytes?.() ?? Infinity),
     );
   }
 

@@ -8,6 +8,7 @@ const FRAME_BYTES = 16_384;
 class Link {
   nowMs = 0;
   bytesPerMs: number;
+  maxFirstFlightBytes = Infinity;
   roundTripMs: number;
   /** The longest that a heartbeat would have waited in the queue. */
   maxWaitMs = 0;
@@ -59,7 +60,10 @@ class Link {
     };
     const pacer = new UploadPacer(
       { ping, writeNow, resumeSending: resume },
-      { onSlowLink: (rate) => this.slowRates.push(rate) },
+      {
+        onSlowLink: (rate) => this.slowRates.push(rate),
+        maxFirstFlightBytes: () => this.maxFirstFlightBytes,
+      },
       () => this.nowMs,
     );
     if (probes) pacer.refreshRtt();
@@ -194,6 +198,18 @@ test.each([
     const link = new Link(1000, 80);
     link.connect(true)(bytes);
     expect(link.run() / 80).toBeLessThan(trips + 1.5);
+  },
+);
+
+test.each([40, 80, 300])(
+  "R12: a first flight that its sender limits passes a link of %d ms that has narrowed to 1 Mbit/s in time",
+  (roundTripMs) => {
+    const [link, send] = restedLink(1000, roundTripMs);
+    link.maxFirstFlightBytes = 12_000;
+    link.bytesPerMs = 125;
+    send(300_000);
+    link.run();
+    expect(link.maxWaitMs).toBeLessThan(100 + roundTripMs);
   },
 );
 
