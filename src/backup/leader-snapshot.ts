@@ -48,7 +48,7 @@ export async function takeLeaderSnapshot(
       // A member's own address may be closed to clients.
       const memberAddress = isMember ? frontend.address : source.address;
       const snapshot = await call.receive({ memberAddress, leaderId }, timeoutMs).catch((error: unknown) => {
-        // The early dial can time out while this process is still loading.
+        // The early dial can time out while this process is still loading, and a frontend may have tried a former leader.
         if (usesEarly && error instanceof RaftKvError && error.code === "unavailable") return null;
         throw error;
       });

@@ -89,7 +89,10 @@ describe.each(["member", "frontend"])("S9: at a %s", (kind) => {
       using cut = await take(site, address);
       site.network.blackholeConnections(site.clock.host);
       const beganMs = performance.now();
-      expect(await Array.fromAsync(chunksOf(cut)).catch(String)).toContain("no answer in time");
+      expect(await Array.fromAsync(chunksOf(cut)).catch((error: unknown) => error)).toMatchObject({
+        code: "unavailable",
+        message: expect.stringContaining("no answer in time"),
+      });
       expect(performance.now() - beganMs).toBeWithin(2000, 2000 + ROUND_TRIP_MS);
     }));
 
@@ -106,7 +109,7 @@ describe.each(["member", "frontend"])("S9: at a %s", (kind) => {
       }
       // The member has sent no more than the windows allow, so the rest is refused.
       await administer(site, "Auth/UserRevokeRole", [1, "alice"], [2, "root"]);
-      expect(await Array.fromAsync(chunks).catch(String)).toContain("needs the user root");
+      expect(await Array.fromAsync(chunks).catch(String)).toContain("no role of the user alice permits");
     }));
 });
 

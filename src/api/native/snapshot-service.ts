@@ -20,9 +20,7 @@ const CHUNK_SLOT: SlotSize = { keptBytes: 2 * MAX_LEGACY_OR_BACKUP_CHUNK_BYTES, 
 export interface SnapshotContext {
   readonly node: Node;
   readonly snapshots: OpenSnapshotCache;
-  readonly authorizer: Pick<Authorizer, "authorOf"> & {
-    check(...args: Parameters<Authorizer["check"]>): unknown;
-  };
+  readonly authorizer: Pick<Authorizer, "authorOf" | "check" | "permissionErrorFor">;
   readonly audit: Pick<ClientActionAuditor, "recordDownload">;
 }
 
@@ -54,10 +52,13 @@ export async function* streamSnapshotChunks(
   call: CallContext,
 ): AsyncGenerator<{ readonly data: Uint8Array }> {
   const info = snapshotInfoFromWire(opened);
+  // The caller's token may expire during a long transfer, so only the rights are checked again.
+  const caller = authorizer.check(call, NO_PERMISSIONS_REQUIRED);
   await call.memory.enterGate(CHUNK_SLOT);
   for (let offset = 0; offset < info.totalBytes; offset += MAX_LEGACY_OR_BACKUP_CHUNK_BYTES) {
     const data = await snapshots.read(info, offset, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES);
-    authorizer.check(call, NO_PERMISSIONS_REQUIRED);
+    const refusal = authorizer.permissionErrorFor(caller, () => ["root"]);
+    if (refusal !== null) throw refusal;
     yield { data };
   }
 }

@@ -53,7 +53,8 @@ export class SnapshotCall implements Disposable {
       new Download(this.#connectTo(address).grpc, path, frameRequest(request), {
         metadata: NO_METADATA,
         windowBytes: snapshotWindowBytes(),
-        toCallerError: (status, isUnprocessed) => errorOfStatus(address, status, isUnprocessed),
+        toCallerError: (status, isUnprocessed) =>
+          asErrorOfRead(errorOfStatus(address, status, isUnprocessed)),
       }),
     );
   }
@@ -112,4 +113,10 @@ export class SnapshotCall implements Disposable {
       (client) => client.close(),
     );
   }
+}
+
+/** A download changes nothing, so the caller may simply try again. */
+function asErrorOfRead(error: RaftKvError): RaftKvError {
+  if (error.code !== "unknownOutcome") return error;
+  return new RaftKvError("unavailable", error.message, { cause: error.cause });
 }

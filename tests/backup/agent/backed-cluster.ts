@@ -170,7 +170,7 @@ export class BackedCluster {
       identity: recovered.identity,
       members: { list: () => [] },
       snapshots: new OpenSnapshotCache(clock),
-      authorizer: { check: () => {}, authorOf: () => "" },
+      authorizer: { check: () => ({}) as never, permissionErrorFor: () => null, authorOf: () => "" },
       audit: { recordDownload() {} },
       broadcastBackupProgress: (report) =>
         Promise.allSettled(
