@@ -72,7 +72,7 @@ test("M4: nothing is sent to a removed member, and replies to earlier requests s
 });
 
 longTest("E1: the deadline of a request is at least the election timeout", async () => {
-  before.delayReadIndexMs = 700;
+  before.delayReadIndexMs = 1700;
   transport.close();
   transport = transportFor(300);
   transport.setPeers(at(""));

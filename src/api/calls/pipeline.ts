@@ -63,7 +63,9 @@ export interface CallPipelineDependencies {
   readonly queue: FairScheduler;
   readonly requestLimits?: RequestLimits;
   /** Returns whether a leader is known. Without this function, a client's "hasleader" gRPC metadata is ignored. */
-  readonly hasLeader?: () => boolean;
+  readonly hasLeader?: (() => boolean) | undefined;
+  /** Unlike `hasLeader`, this is false during an election. A unary call then fails at once, and its client can go elsewhere. */
+  readonly knowsLeaderNow?: () => boolean;
   /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
   readonly access?: Pick<StoreAccess, "catchUpAuthorizeAndRun"> | undefined;
   /**
@@ -88,7 +90,7 @@ export function serveUnary<Request>(
   rpc: MethodDeclaration<Request>,
   handler: Handler<Request>,
 ): ServedMethod {
-  const handle = withRequestChecks(pipeline, rpc, handler);
+  const handle = withRequestChecks({ ...pipeline, hasLeader: pipeline.knowsLeaderNow }, rpc, handler);
   const respond = createResponseSender(rpc);
   const serve = (bytes: Buffer, call: ServerCall): void => {
     try {

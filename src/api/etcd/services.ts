@@ -124,6 +124,7 @@ export class EtcdServices {
     const context = {
       ...options,
       hasLeader,
+      knowsLeaderNow: (): boolean => node.status().leaderId !== null,
       access,
       headerEncoder: headers,
       watchHub: hub,

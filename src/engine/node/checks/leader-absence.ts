@@ -4,7 +4,7 @@ const ELECTION_TIMEOUTS_UNTIL_LEADERLESS = 3;
 /** Short election timeouts count as this long, because an election also waits for disks. */
 const MIN_ELECTION_TIMEOUT_MS = 300;
 
-/** Tells an ordinary election from a lasting absence of a leader, so that clients which require a leader sit out the former. */
+/** Tells an ordinary election from a lasting absence of a leader, so that streams which require a leader sit out the former. */
 export class LeaderAbsence {
   readonly #node: Pick<NodeContext, "raft" | "tickMs">;
   /** Infinity if this process has never known a leader. */
