@@ -32,12 +32,15 @@ export class ExpectedDurableState {
   #hardState: HardState = INITIAL_HARD_STATE;
   /** The positions that the member must recover: the snapshot's last entry, and each durable entry after it. */
   #durablePositions: readonly LogPosition[] = [];
+  /** The positions that compactions have removed from that list since the last start. The log files may still hold them. */
+  #compactedPositions: readonly LogPosition[] = [];
 
   copy(): ExpectedDurableState {
     const copy: ExpectedDurableState = Object.assign(new ExpectedDurableState(), this);
     copy.#identity = this.#identity;
     copy.#hardState = this.#hardState;
     copy.#durablePositions = this.#durablePositions;
+    copy.#compactedPositions = this.#compactedPositions;
     return copy;
   }
 
@@ -74,6 +77,7 @@ export class ExpectedDurableState {
     const terms = termsOf(log);
     const indexes = Array.from({ length: end.index + 1 - log.base.index }, (_, at) => log.base.index + at);
     this.#durablePositions = indexes.map((index) => ({ index, term: terms.termAt(index) ?? 0 }));
+    this.#compactedPositions = [];
     const persist = storage.persist.bind(storage);
     storage.persist = (changes) => this.#trackPersist(changes, persist);
   }
@@ -101,6 +105,9 @@ export class ExpectedDurableState {
     const log = changes.writes.reduce(positionsAfterLogWrite, this.#durablePositions);
     if (changes.writes.some(({ kind }) => kind !== "append")) {
       const kept = new Set(log);
+      const compacted = this.#durablePositions.filter(({ index }) => index < (log[0]?.index ?? 0));
+      if (changes.writes.some(({ kind }) => kind === "compact"))
+        this.#compactedPositions = [...this.#compactedPositions, ...compacted];
       this.#durablePositions = this.#durablePositions.filter((position) => kept.has(position));
     }
     await persist(changes);
@@ -124,9 +131,9 @@ export class ExpectedDurableState {
   #checkLog(host: string, { hardState, snapshot, log }: RecoveredStorage): void {
     const covered = snapshot?.info.position ?? LOG_ORIGIN;
     // Skip the check if the recovered snapshot conflicts with the expected log. A snapshot covers only committed
-    // entries, so the conflicting entries were uncommitted and may be dropped.
-    if (this.#durablePositions.some(({ index, term }) => index === covered.index && term !== covered.term))
-      return;
+    // entries, so the conflicting entries were uncommitted and may be dropped, or else a majority was rolled back.
+    const known = [...this.#compactedPositions, ...this.#durablePositions];
+    if (known.some(({ index, term }) => index === covered.index && term !== covered.term)) return;
     const terms = termsOf(log);
     const lost = this.#durablePositions.findLast(
       ({ index, term }) => index > covered.index && terms.termAt(index) !== term,
