@@ -275,7 +275,8 @@ export class WriteRouting {
   #handleQuotaRefusals(batch: Batch, withheld: readonly QuotaBlockedCommand[]): Batch {
     const errors = new Map(withheld.map(({ at, error }) => [at, error]));
     for (const [at, write] of batch.entries()) {
-      const error = errors.get(at);
+      // The reply may come after the write has timed out.
+      const error = write.isSettled ? undefined : errors.get(at);
       if (error === QUOTA_ERROR_MEANING_RETRY_LATER) this.#writesAwaitingQuotaRetry.push(write);
       else if (error !== undefined) this.#pendingWrites.failWrite(write, { kind: "overQuota", error });
     }
