@@ -42,6 +42,8 @@ export const RARE_SEEDS: Readonly<Record<number, string>> = {
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   2743845524: "a member with a tiny memory budget has more keys than one answer may hold",
+  2889745410: "the leader postpones the quota check of a write that has timed out",
+  2889745457: "a member loses power in the middle of a frame to the operator",
   2915233413: "a member that was removed before cluster version 5 gets a token with a secret that it lacks",
   2997032301: "a disk becomes full while the acknowledgement of a stored entry waits for applying",
   3111320252: "a disk cuts the only log record of a write just after its value",

@@ -18,9 +18,9 @@ export class QuietAudit {
   #neverEmpty: readonly ProcessWork[];
 
   constructor(network: TcpNetwork) {
-    this.#neverEmpty = network.liveProcesses.flatMap((owner) =>
-      owner.pendingWork.map((work) => ({ ...work, owner })),
-    );
+    this.#neverEmpty = network.liveProcesses
+      .flatMap((owner) => owner.pendingWork.map((work) => ({ ...work, owner })))
+      .filter(({ owner, what }) => !mayHoldHalfFrame(owner, what));
   }
 
   hasPassed(): boolean {
@@ -34,4 +34,11 @@ export class QuietAudit {
     );
     return `${when}, the clients are quiet, and for ${QUIET_TIMEOUT_MS / 1000} s ${leftovers.join(", and ")}`;
   }
+}
+
+/** A connection to a machine that has lost power rightly holds half a frame until its keepalive ends it, after minutes. */
+function mayHoldHalfFrame({ sockets }: HostProcess, what: string): boolean {
+  return (
+    what === "bytes charged to no open stream" && sockets.values().some(({ peer }) => !peer.process.isAlive)
+  );
 }
