@@ -17,6 +17,10 @@ export interface Messages {
   readonly "raft.State": raft.State;
   readonly "raft.LogEntry": raft.LogEntry;
   readonly "raft.AppendEntriesArgs": raft.AppendEntriesArgs;
+  readonly "raft.Rank": raft.Rank;
+  readonly "raft.RankingNotice": raft.RankingNotice;
+  readonly "raft.MemberReport": raft.MemberReport;
+  readonly "raft.LinkReport": raft.LinkReport;
   readonly "raft.AppendEntriesReply": raft.AppendEntriesReply;
   readonly "raft.RequestVoteArgs": raft.RequestVoteArgs;
   readonly "raft.RequestVoteReply": raft.RequestVoteReply;

@@ -142,6 +142,33 @@ export interface AppendEntriesArgs {
   readonly runId?: number;
   readonly mayDeferSync: boolean;
   readonly commitTerm?: number;
+  readonly ranking: RankingNotice | null;
+}
+
+export interface Rank {
+  readonly id: number;
+  readonly tier: number;
+}
+
+export interface RankingNotice {
+  readonly ranks: readonly Rank[];
+  readonly asksForProbes: boolean;
+  readonly restMs: number;
+}
+
+export interface MemberReport {
+  readonly links: readonly LinkReport[];
+  readonly lateMs: number;
+  readonly pauseMs: number;
+  readonly ownCalls: number;
+  readonly followingCalls: number;
+  readonly mayLead: boolean;
+}
+
+export interface LinkReport {
+  readonly id: number;
+  readonly roundTripMs: number;
+  readonly bytesPerSecond?: number;
 }
 
 export interface AppendEntriesReply {
@@ -157,6 +184,7 @@ export interface AppendEntriesReply {
   readonly isWatched: boolean;
   readonly electionTimeoutMs?: number;
   readonly history: LogHistory | null;
+  readonly report: MemberReport | null;
 }
 
 export interface RequestVoteArgs {
@@ -169,6 +197,7 @@ export interface RequestVoteArgs {
   readonly to?: number;
   readonly toIncarnation?: number;
   readonly electionTimeoutMs?: number;
+  readonly ranks: readonly Rank[];
   readonly history: LogHistory | null;
 }
 
@@ -458,6 +487,9 @@ export interface Vitals {
   readonly hasRival?: boolean;
   readonly needsThirdMember?: boolean;
   readonly printedOrderTerm?: number;
+  readonly pauseMs?: number;
+  readonly narrowLinkBytesPerSecond?: number;
+  readonly pauseAsLeaderMs?: number;
 }
 
 export interface RoundTrip {
@@ -864,6 +896,7 @@ export interface ReadIndexReply {
 export interface TimeoutNowArgs {
   readonly term: number;
   readonly leaderId: number;
+  readonly isRequested: boolean;
   readonly clusterId: string;
   readonly to?: number;
 }
@@ -889,6 +922,7 @@ export interface FetchValuesArgs {
   readonly values: readonly ValueName[];
   readonly clusterId: string;
   readonly to?: number;
+  readonly padding: Buffer;
 }
 
 export interface ValueName {

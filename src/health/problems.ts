@@ -8,6 +8,7 @@ import { OLD_RELEASE_ADVICE, whyClusterVersionIsTooOld, whyReleaseIsTooOld } fro
 import { clockWarnings } from "./clocks.ts";
 import { hasDnsTlsOrAddressFault, peerConnectionWarnings } from "./connections.ts";
 import { peerAccessWarnings } from "./peer-access.ts";
+import { distanceNotes, sicknessWarnings } from "./placement.ts";
 import { resourceWarnings } from "./vital-warnings.ts";
 import { mergeArchiveStatuses, archiveWarnings, describeArchiveGaps } from "./archives.ts";
 import { standbySummaryLines, standbyProblems } from "./standby.ts";
@@ -78,6 +79,8 @@ const PROBLEM_KINDS = {
   crashing: { severity: "warning", title: "Crashes" },
   clockWrong: { severity: "warning", title: "Wrong clock" },
   notCompared: { severity: "warning", title: "Not compared" },
+  linkNarrow: { severity: "warning", title: "Narrow link" },
+  pausing: { severity: "warning", title: "Member pauses" },
   diskSlow: { severity: "warning", title: "Slow disk" },
   certificateExpires: { severity: "warning", title: "Certificate expires" },
   repaired: { severity: "warning", title: "Damage repaired" },
@@ -206,7 +209,7 @@ export function clusterProblems(
         problem("cutOff", id, `${naming.labelAtSentenceStart(id)} ${text}`),
       ),
       ...(isBehind ? [problem("behind", id, behind)] : []),
-      ...resourceWarnings(server).map(([kind, text]) =>
+      ...[...resourceWarnings(server), ...sicknessWarnings(server)].map(([kind, text]) =>
         problem(kind, id, `${naming.labelAtSentenceStart(id)} ${text}`),
       ),
       ...incidentWarnings(server, flags, address).map(([kind, text]) =>
@@ -293,6 +296,7 @@ export function informationalClusterNotices(
     ...describeArchiveGaps(members),
     ...(isDelaying ? [delays] : []),
     ...incidents,
+    ...distanceNotes(members, naming),
   ];
 }
 
@@ -473,7 +477,7 @@ function memberLocalProblems(
     [
       stall === "commit",
       "commitHangs",
-      "leads, but no majority saves its writes. Check the disks of the others.",
+      "leads, but no majority saves its writes. Check its network, and the disks of the others.",
     ],
     [
       diskFull,

@@ -8,7 +8,7 @@ import type { TrafficCounters } from "./grpc/http2/stream.ts";
 import { clusterVersionOrDefault } from "../engine/kv/cluster-version.ts";
 import { msUntilNextPoll, type Timer } from "../base/clock.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
-import type { DisconnectReason, Transport } from "../engine/node/transport.ts";
+import type { DisconnectReason, LinkState, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import { entriesByteLength, type Member, type MemberId } from "../engine/raft/entry.ts";
 import {
@@ -47,6 +47,8 @@ const SNAPSHOT_CHUNK_TIMEOUT_MS = 5000;
  */
 const LAST_SNAPSHOT_CHUNK_TIMEOUT_MS = 60_000;
 const RECONNECT_INTERVAL_MS = 500;
+/** The pacer reports a slow link about every two seconds, while it uploads. */
+const SLOW_UPLOAD_IS_RECENT_MS = 5000;
 /** The narrowest link on which heartbeats must pass: 1 Mbit/s. */
 const NARROWEST_LINK_BYTES_PER_MS = 125;
 /** The time between heartbeats with the default settings, at most. */
@@ -64,6 +66,8 @@ export interface PeerClients {
   readonly snapshotClient: RpcClient<"KeyValueStore">;
   /** When the peer last read part of a large request, as a `performance.now()` time, or null if it never has. */
   lastSendProgressAtMs: number | null;
+  /** The pacer's last report of a slow link. */
+  slowUpload: { readonly bytesPerSecond: number; readonly atMs: number } | null;
   /** Whether this member last called the peer as its leader, and not as its follower. */
   isCalledAsLeader: boolean;
 }
@@ -208,7 +212,7 @@ export class PeerTransport implements Transport {
         const values = request.values.map((name) => ({ ...name, key: Buffer.from(name.key, "latin1") }));
         peer.snapshotClient.send(
           "FetchValues",
-          { values, clusterId: this.#clusterId, to },
+          { values, clusterId: this.#clusterId, to, padding: Buffer.alloc(request.paddingBytes ?? 0) },
           this.#timeoutMs(APPEND_ENTRIES_TIMEOUT_MS, roundTripMs),
           settleWith(fetchValuesReplyFromWire),
         );
@@ -243,6 +247,15 @@ export class PeerTransport implements Transport {
 
   roundTripMs(to: MemberId): number {
     return this.#peers.get(to)?.clientForControlMessages.roundTripMs ?? 0;
+  }
+
+  linkTo(to: MemberId): LinkState | null {
+    const peer = this.#peers.get(to);
+    if (peer === undefined) return null;
+    const { address, roundTripMs } = peer.clientForControlMessages;
+    if (this.#dialer.network.peers.getByAddress(address)?.isAnswering !== true) return null;
+    const isRecent = performance.now() - (peer.slowUpload?.atMs ?? -Infinity) < SLOW_UPLOAD_IS_RECENT_MS;
+    return { roundTripMs, slowUploadBytesPerSecond: isRecent ? peer.slowUpload?.bytesPerSecond : undefined };
   }
 
   msSinceUploadProgress(to: MemberId): number | null {
@@ -310,13 +323,17 @@ export class PeerTransport implements Transport {
     const pace: UploadProgressListener = {
       maxFirstFlightBytes: () => this.#maxFirstFlightBytes(peer),
       onProgress: () => (peer.lastSendProgressAtMs = performance.now()),
-      onSlowLink: (bytesPerSecond) => this.#observer?.onSlowLink(id, bytesPerSecond),
+      onSlowLink: (bytesPerSecond) => {
+        peer.slowUpload = { bytesPerSecond, atMs: performance.now() };
+        this.#observer?.onSlowLink(id, bytesPerSecond);
+      },
     };
     const peer: PeerClients = {
       clientForControlMessages: newClient(),
       clientForLogEntries: newClient(pace),
       snapshotClient: newClient(pace),
       lastSendProgressAtMs: null,
+      slowUpload: null,
       isCalledAsLeader: false,
     };
     return peer;

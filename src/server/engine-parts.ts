@@ -77,6 +77,7 @@ export function createEngineDependencies(
     },
     clock,
     nowEpochMs,
+    cpuUs: system.cpuUs,
     transport: metrics.peerMetrics.instrument(transport),
     storage,
     diskSpace,
@@ -205,6 +206,7 @@ function logEvent(log: Logger, event: NodeEvent): void {
     case "snapshotRefused":
     case "snapshotUnreadable":
       return log.warn(kind, fields);
+    case "outranked":
     case "becamePreCandidate":
     case "compacted":
     case "snapshotSending":

@@ -304,10 +304,10 @@ function nativeApiContext(
     readFile: createReadFileRpcHandler(fs, serverPaths(stateDirectory, id), identity.clusterId),
     health: () => collectServerHealth(node, machine, capacity, metrics.repairs, system.nowEpochMs()),
     usage: createMemoryAndDiskUsageMeter(system, serverPaths(stateDirectory, id).directory, capacity),
-    vitals: () => collectVitals(server, { machine, capacity }, etcd.limitViolationTracker, stage),
+    vitals: () => collectVitals(server, { node, machine, capacity }, etcd.limitViolationTracker, stage),
     uptimeAndPeerStats: () => ({
       uptimeMs: Math.round(clock.nowMs() - startMs),
-      roundTrips: metrics.peerMetrics.roundTrips(node.status()),
+      roundTrips: node.health.roundTrips,
       peerFailures: listPeerDialFailures(server, node),
     }),
     getValueLength: (key) => machine.store.get(key)?.valueLength ?? 0,

@@ -18,7 +18,7 @@ import type { MemberComponents } from "./options.ts";
 /** Returns the member's resource use and limits; null until its memory and disk have been measured. */
 export function collectVitals(
   server: MemberComponents,
-  { machine, capacity }: Pick<Engine, "machine" | "capacity">,
+  { node, machine, capacity }: Pick<Engine, "node" | "machine" | "capacity">,
   tally: LimitViolationTracker,
   stage: Stage,
 ): Vitals | null {
@@ -28,6 +28,7 @@ export function collectVitals(
   const { quotaBytes } = options.config.space;
   const { longestRecentFsyncMsIfDiskSlow } = fsyncMonitor;
   const { connectionCountWithoutOverflow, maxConnections } = sharedConnectionLimit.get();
+  const { narrowLinkBytesPerSecond, pauseAsLeaderMs, ownReport } = node.placement;
   return {
     memoryBytes: system.anonymousMemoryBytes(),
     memoryLimitBytes: resources.memoryLimitBytes,
@@ -39,6 +40,9 @@ export function collectVitals(
     connections: connectionCountWithoutOverflow,
     connectionsLimit: maxConnections,
     ...(longestRecentFsyncMsIfDiskSlow === null ? {} : { slowSyncMs: longestRecentFsyncMsIfDiskSlow }),
+    pauseMs: ownReport.loopDelay.pauseMs,
+    ...(narrowLinkBytesPerSecond === null ? {} : { narrowLinkBytesPerSecond }),
+    ...(pauseAsLeaderMs === null ? {} : { pauseAsLeaderMs }),
     ...certificateMonitor.statusFields,
     hasRecentRepair: metrics.repairs.hasRecentRepair,
     hasRefusingQuota: tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS),

@@ -6,6 +6,7 @@ import {
   LIFECYCLE_FAULTS,
   RANDOM_FAULTS,
   NETWORK_FAULTS,
+  PLACEMENT_FAULTS,
   SITE_FAULTS,
   RESIZING_FAULTS,
   STANDBY_FAULTS,
@@ -35,6 +36,7 @@ export const settingsSchema = lazyZodSchema((z) => {
           ...STANDBY_FAULTS,
           ...NETWORK_FAULTS,
           ...SITE_FAULTS,
+          ...PLACEMENT_FAULTS,
           ...RESIZING_FAULTS,
         ]),
       )

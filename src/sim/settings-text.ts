@@ -3,6 +3,7 @@ import {
   isResizingRun,
   enabledNetworkFaults,
   enabledSiteFaults,
+  isPlacementRun,
   type SimulationSettings,
 } from "./settings.ts";
 import { pluralize } from "../base/format.ts";
@@ -10,6 +11,7 @@ import { pluralize } from "../base/format.ts";
 /** Returns a human-readable summary: sizes first, then the faults. */
 export function describeSettings(settings: SimulationSettings): readonly string[] {
   if (settings.lifecycle !== null) {
+    if (isPlacementRun(settings)) return [`a cluster of ${settings.servers} with slow and pausing machines`];
     if (enabledSiteFaults(settings).length > 0)
       return [`a cluster of ${settings.servers} at three sites`, `faults: ${settings.lifecycle.join(", ")}`];
     const faults = ["outages", ...settings.lifecycle].join(", ");

@@ -21,6 +21,7 @@ import {
   PARTITION_FAULTS,
   RESIZING_FAULTS,
   ROUND_OUTCOMES,
+  PLACEMENT_FAULTS,
   SITE_FAULTS,
   type SiteFault,
   STANDBY_FAULTS,
@@ -65,6 +66,7 @@ export function settingsFromSeed(seed: number): SimulationSettings {
   if (seed % 16 === 14) return { ...lifecycleSettingsFromSeed(seed), lifecycle: NETWORK_FAULTS };
   if (seed % 32 === 18) return { ...lifecycleSettingsFromSeed(seed), lifecycle: RESIZING_FAULTS, servers: 5 };
   if (seed % 32 === 15) return { ...lifecycleSettingsFromSeed(seed), lifecycle: SITE_FAULTS };
+  if (seed % 32 === 11) return { ...lifecycleSettingsFromSeed(seed), lifecycle: PLACEMENT_FAULTS };
   return seed % 4 === 0 ? lifecycleSettingsFromSeed(seed) : engineSettingsFromSeed(seed);
 }
 
@@ -75,6 +77,10 @@ export function enabledNetworkFaults({ lifecycle }: SimulationSettings): readonl
 
 export function enabledSiteFaults({ lifecycle }: SimulationSettings): readonly SiteFault[] {
   return SITE_FAULTS.filter((kind) => lifecycle?.includes(kind));
+}
+
+export function isPlacementRun({ lifecycle }: SimulationSettings): boolean {
+  return PLACEMENT_FAULTS.some((kind) => lifecycle?.includes(kind));
 }
 
 export function isResizingRun({ lifecycle }: SimulationSettings): boolean {
@@ -178,7 +184,8 @@ export function engineSettingsFromSeed(seed: number): SimulationSettings {
  */
 export function enabledFaults(settings: SimulationSettings): readonly FaultKind[] {
   if (settings.lifecycle !== null) {
-    if (enabledSiteFaults(settings).length > 0) return [...settings.lifecycle, "recovered"];
+    if (enabledSiteFaults(settings).length > 0 || isPlacementRun(settings))
+      return [...settings.lifecycle, "recovered"];
     const meetings = settings.lifecycle.includes("plainText") ? ACCESS_MEETINGS : [];
     return [...settings.lifecycle, ...meetings, ...OUTAGES, ...ROUND_OUTCOMES];
   }

@@ -53,6 +53,7 @@ function serverAfter(
   const node = {
     status: () => ({ role, noopIndex, currentTerm: 1 }),
     hasCaughtUpAfterRestart: true,
+    placement: { ownReport: { countCall() {} } },
     awaitLinearizableRead: async () => {
       applyAll(machine, missing.map(authCommand));
       return { kind: "ready" };

@@ -2,6 +2,7 @@
  * Serves clients' reads and writes at any member. A call waits for a leader as long as it would in etcd. The member
  * that received the call builds the response.
  */
+import { CLIENT_ADDRESS_HEADER } from "../../auth/identity.ts";
 import { unreachable } from "../../base/assert.ts";
 import type {
   RemoteOrInternalCall as Origin,
@@ -319,10 +320,17 @@ export class StoreAccess {
     // Read the clock last, so that a pause of the process cannot make the result earlier than the call's own deadline.
     const waitMs = Math.min(REQUEST_TIMEOUT_MS, call.remainingMs ?? REQUEST_TIMEOUT_MS);
     const nowMs = this.#clock.nowMs();
+    if (call.record.raftWaitBeganAtMs === 0 && call.connection !== null)
+      this.#node.placement.ownReport.countCall(followsLeader(call));
     call.record.raftWaitBeganAtMs ||= nowMs;
     call.record.raftWaitEndedAtMs = 0;
     return nowMs + waitMs;
   }
+}
+
+/** A frontend sends its calls to the leader, and so does a client of the original API. */
+function followsLeader(call: StoreCaller): boolean {
+  return call.header(CLIENT_ADDRESS_HEADER) !== null || call.header(":path")?.startsWith("/raft.") === true;
 }
 
 export type AuthorizedWriteOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;

@@ -22,6 +22,7 @@ const ELECTION_CAUSE_TEXTS = {
   diskFull: "the former leader's disk was full",
   diskStalled: "the former leader's disk hung",
   unfit: "the former leader's links to its followers failed",
+  outranked: "another member serves the clients better",
   removed: "the former leader was removed",
 } as const;
 

@@ -14,7 +14,6 @@ import type { Transport } from "../../engine/node/transport.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../engine/raft/status.ts";
 import type { TrafficCounters } from "../../net/grpc/http2/stream.ts";
-import type { RoundTrip } from "../../net/wire/wire.ts";
 import { hexMemberIdOf, type EtcdIdSettings } from "../../engine/storage/member-ids.ts";
 
 /** The calls that only a leader makes. */
@@ -62,8 +61,6 @@ class PeerStats {
   consecutiveSlowRoundTrips = 0;
   /** Whether the last request was answered. */
   answeredLastRequest = false;
-  /** The round-trip time of the last heartbeat, or null if there was none since this member became leader. */
-  roundTripMs: number | null = null;
   /** The shortest of the recent round trips, as of the last heartbeat. */
   distanceMs = 0;
 }
@@ -111,7 +108,6 @@ export class PeerMetrics {
           event.kind === "leaderKnown" ? this.trafficOf(event.leaderId) : this.#unknownSenderTraffic;
         for (const { sentSnapshotStats, receivedSnapshotStats } of this.#peers.values())
           for (const each of [sentSnapshotStats, receivedSnapshotStats]) each.end(false);
-        for (const peer of this.#peers.values()) peer.roundTripMs = null;
         return;
       default:
     }
@@ -126,6 +122,7 @@ export class PeerMetrics {
       connectToDetectPeerExit: (to, onEnd) => transport.connectToDetectPeerExit(to, onEnd),
       connectAndCountReachablePeers: () => transport.connectAndCountReachablePeers?.() ?? 0,
       roundTripMs: (to) => transport.roundTripMs?.(to) ?? 0,
+      linkTo: (to) => transport.linkTo?.(to) ?? null,
       msSinceUploadProgress: (to) => transport.msSinceUploadProgress?.(to) ?? null,
       send: (to, request, settle) => {
         const peer = this.#getOrCreatePeerStats(to);
@@ -153,22 +150,11 @@ export class PeerMetrics {
 
   #recordRoundTrip(to: MemberId, peer: PeerStats, roundTripMs: number, expectedMs: number): void {
     peer.roundTripDurations.observe(roundTripMs);
-    peer.roundTripMs = roundTripMs;
     if (expectedMs < Infinity) peer.distanceMs = expectedMs;
     peer.consecutiveSlowRoundTrips =
       roundTripMs > expectedMs + SLOW_ROUND_TRIP_MS ? peer.consecutiveSlowRoundTrips + 1 : 0;
     if (peer.consecutiveSlowRoundTrips >= SLOW_ROUND_TRIPS_TO_FLAG_LINK)
       this.onSlowLink?.(to, Math.round(roundTripMs));
-  }
-
-  roundTrips({ role, configuration }: RaftStatus): readonly RoundTrip[] {
-    if (role !== "leader") return [];
-    return configuration.flatMap(({ id }) => {
-      const { answeredLastRequest, roundTripMs } = this.#getOrCreatePeerStats(id);
-      return answeredLastRequest && roundTripMs !== null
-        ? [{ id, timeUs: Math.round(1000 * roundTripMs) }]
-        : [];
-    });
   }
 
   collect({ id, leaderId, configuration }: RaftStatus, cluster: EtcdIdSettings): readonly Metric[] {

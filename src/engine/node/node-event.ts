@@ -1,5 +1,6 @@
 import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { RaftEvent } from "../raft/event.ts";
+import type { Latency } from "./placement/latency.ts";
 import type { Repair } from "./repair/repairs.ts";
 
 export type ResignationReason = "followersCannotCall" | "entriesDoNotArrive" | "diskBlocksFollower";
@@ -29,6 +30,15 @@ export type NodeEvent =
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
   /** This leader steps down because it cannot serve requests, and the other members can form a majority without it. */
   | { readonly kind: "givingWay"; readonly term: Term; readonly why: ResignationReason }
+  /** This leader gives way, because a write takes `latencyMs`, and would take `expectedMs` if `to` led. */
+  | {
+      readonly kind: "outranked";
+      readonly term: Term;
+      readonly to: MemberId;
+      readonly why: keyof Latency;
+      readonly latencyMs: number;
+      readonly expectedMs: number;
+    }
   /** A file other than a segment has failed an integrity check. It will be rewritten from the state in memory. */
   | { readonly kind: "fileDamaged"; readonly path: string }
   | ({ readonly kind: "repaired" } & Repair)

@@ -113,6 +113,8 @@ export interface NodeDependencies {
   readonly clock: Clock;
   /** Returns the wall-clock time in ms, used only to stamp revisions. Without it, revisions get no timestamps. */
   readonly nowEpochMs?: () => number;
+  /** Returns the CPU time that this process has used. Without it, all lateness counts as a pause. */
+  readonly cpuUs?: () => number;
   readonly transport: Transport;
   readonly storage: Storage;
   /** Tracks free disk space. The storage's `whenFull` handler must call `waitToRetryWrite` on this same object. */

@@ -46,6 +46,7 @@ import {
   type LeaderTransferOutcome,
 } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
+import { LeaderPlacement } from "./placement/leader-placement.ts";
 import { Proposer } from "./proposer.ts";
 import { createRaftFromStorage, StartupReadBarrier } from "./startup-read-barrier.ts";
 import { StateHasher } from "./checks/state-hasher.ts";
@@ -67,6 +68,7 @@ export class Node {
   readonly maintenance: MaintenanceTasks;
   readonly health: NodeHealth;
   readonly leaderAbsence: LeaderAbsence;
+  readonly placement: LeaderPlacement;
   readonly logFeed: LogFeedForBackups;
   readonly divergenceGuard: LogDivergenceGuard;
   readonly #givenUpWrites: GivenUpWritesGuard;
@@ -126,12 +128,16 @@ export class Node {
     });
     this.#readBarrier = new StartupReadBarrier(this.#context, this.#reads, recovered);
     this.#leaderTransfers = new PendingLeaderTransfers(this.#raft, clock);
+    this.placement = new LeaderPlacement(this.#context);
+    const { ownReport } = this.placement;
     const fitness = new LeaderFitnessCheck(this.#context);
+    fitness.onResign = () => ownReport.recordResignation();
     this.#messenger = new RaftPeerMessenger(
       this.#context,
       fitness,
       admission,
       wallClock,
+      this.placement,
       this.#stepRaft.bind(this),
     );
     this.#diskStallDetector = new DiskStallDetector(tickMs, (isStalled) => {
@@ -157,6 +163,7 @@ export class Node {
         this.#leaderCrashDetector.tick();
         returnWatch.tick();
         fitness.tick();
+        this.placement.tick();
         this.maintenance.tick();
         admission.tick();
       },
@@ -169,6 +176,7 @@ export class Node {
       },
       (lateTicks) => this.#computeTicksToSleep(lateTicks),
     );
+    this.#ticker.onTimerFired = (elapsedMs, heldMs) => ownReport.loopDelay.record(elapsedMs, heldMs);
     this.#persister = new Persister(
       storage,
       (sequence) => this.#onPersisted(sequence),
@@ -343,6 +351,7 @@ export class Node {
   /** Transfers leadership to `to`, or to the best successor if null. Resolves when the new leader is known. */
   transferLeadership(to: MemberId | null): Promise<LeaderTransferOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
+    if (to === this.#context.raftOptions.id) this.placement.recordRequestToLead(this.currentTerm);
     const electionTimeoutMs = this.#raft.maxElectionTicks * this.#context.tickMs;
     const outcome = this.#leaderTransfers.begin(to, MAX_ELECTION_TIMEOUTS_PER_TRANSFER * electionTimeoutMs);
     this.wake();

@@ -103,6 +103,8 @@ export interface HashStateReply {
 export interface FetchValuesRequest {
   readonly kind: "fetchValues";
   readonly values: readonly ValueIdentity[];
+  /** Enlarges the request, to measure the link (placement/own-links.ts). */
+  readonly paddingBytes?: number;
 }
 
 export interface FetchValuesReply {

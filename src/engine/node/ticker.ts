@@ -17,6 +17,8 @@ const ROUNDING_TOLERANCE_MS = 1e-6;
  * An idle node sleeps through ticks on which nothing would happen, and runs them all when it wakes.
  */
 export class Ticker {
+  /** Called when the timer fires, with the time since it last did, and how long the event loop seems to have been held. */
+  onTimerFired: (elapsedMs: number, heldMs: number) => void = () => {};
   readonly #clock: Clock;
   readonly #tickMs: number;
   readonly #onTick: () => void;
@@ -28,6 +30,8 @@ export class Ticker {
   /** The time up to which ticks were counted. */
   #tickedUntilMs = 0;
   #wasLastTickSkipped = false;
+  #dueAtMs = 0;
+  #lastFiredAtMs = 0;
 
   /**
    * `onStall` is called after each pause of the process. `ticksToSleep` returns how many ticks the timer may sleep. Its
@@ -48,7 +52,7 @@ export class Ticker {
   }
 
   start(): void {
-    this.#tickedUntilMs = this.#clock.nowMs();
+    this.#tickedUntilMs = this.#lastFiredAtMs = this.#clock.nowMs();
     this.#setTimer();
   }
 
@@ -84,11 +88,17 @@ export class Ticker {
     const slept = Math.min(this.#plannedSleepTicks, Math.ceil((nowMs - this.#tickedUntilMs) / tickMs));
     this.#plannedSleepTicks = Math.floor(Math.max(1, wanted, slept));
     const dueMs = this.#tickedUntilMs + this.#plannedSleepTicks * tickMs;
+    this.#dueAtMs = dueMs;
     this.#timer?.cancel();
     this.#timer = this.#clock.setTimer(Math.max(0, dueMs - nowMs), this.#onTimer);
   }
 
   readonly #onTimer = (): void => {
+    const nowMs = this.#clock.nowMs();
+    const lateMs = Math.max(0, nowMs - this.#dueAtMs);
+    // On average, the loop was already held for half a tick when the timer became due.
+    this.onTimerFired(nowMs - this.#lastFiredAtMs, lateMs + Math.min(lateMs, this.#tickMs / 2));
+    this.#lastFiredAtMs = nowMs;
     this.#runElapsedTicks();
     this.reschedule();
   };

@@ -11,6 +11,12 @@ import type { PeerReply, PeerRequest } from "./peer-message.ts";
  */
 export type DisconnectReason = "closed" | "refused" | "failed";
 
+export interface LinkState {
+  readonly roundTripMs: number;
+  /** The speed of the recent uploads, if they were slow. */
+  readonly slowUploadBytesPerSecond: number | undefined;
+}
+
 /** Sends requests to the other servers. Requests may be lost or reordered. */
 export interface Transport {
   /** Sends a request. `settle` is called once, asynchronously, with the reply or with null if the request failed. */
@@ -29,6 +35,8 @@ export interface Transport {
   connectToDetectPeerExit(to: MemberId, onEnd: (end: DisconnectReason) => void): () => void;
   /** Returns the shortest of the recent round trips to member `to`, or 0 if none is known. */
   roundTripMs?(to: MemberId): number;
+  /** Returns what is known of the link to member `to`, or null if that member has not answered lately. */
+  linkTo?(to: MemberId): LinkState | null;
   /** Returns how long ago the upload of a large request to member `to` last made progress, or null if none ever has. */
   msSinceUploadProgress?(to: MemberId): number | null;
   /** Connects to the other members, skipping the reconnect backoff. Returns how many are reachable now. */

@@ -4,7 +4,7 @@
  * are far apart use the same ranking after a timeout (rule E18).
  *
  * All followers notice a crash at the same moment, so they would split the vote. To prevent that, servers are ranked by
- * the most up-to-date log, then the shortest election timeout, then the lowest id. A server grants a pre-vote only to a
+ * the most up-to-date log, then the shortest election timeout, then the last leader's ranking, then the lowest id. A server grants a pre-vote only to a
  * higher-ranked rival, and then withdraws. For example, if servers 1 and 2 have equal logs and timeouts, server 2
  * withdraws. The ranking applies for only one election timeout, because the highest-ranked server may be unable to
  * reach a majority.
@@ -14,6 +14,7 @@
  */
 import { maxElectionTicks } from "./distance.ts";
 import type { RequestVote } from "./message.ts";
+import { compareRanks, isSameRanking, NO_RANKING } from "./ranking.ts";
 import type { RaftState } from "./state.ts";
 
 export function beginEarlyElection(state: RaftState): void {
@@ -50,19 +51,29 @@ export function retrySoonInCaseOfSplitVote({ earlyElection, nowTick, options }: 
 
 /**
  * Returns whether this server ranks above a rival candidate. The more up-to-date log wins. Ties go to the shorter
- * election timeout, and then to the lower id.
+ * election timeout, then to the better rank, and then to the lower id.
  */
 export function outranksCandidate(state: RaftState, rival: RequestVote): boolean {
   const { id, log } = state;
   const order =
     log.lastTerm - rival.lastLogTerm ||
     log.lastIndex - rival.lastLogIndex ||
-    rivalTimeoutMinusOwnMs(state, rival);
+    preferenceOverRival(state, rival);
   return order === 0 ? id < rival.candidateId : order > 0;
 }
 
+/**
+ * Returns a positive number if this server is preferred as the leader, apart from logs and ids. The ranking counts only if
+ * both have the same, because otherwise each might take itself for the better one.
+ */
+export function preferenceOverRival(state: RaftState, rival: RequestVote): number {
+  const isShared = isSameRanking(state.ranking, rival.ranks ?? NO_RANKING);
+  const byRank = isShared ? compareRanks(state.ranking, rival.candidateId, state.id) : 0;
+  return rivalTimeoutMinusOwnMs(state, rival) || byRank;
+}
+
 /** Returns by how much this server's election timeout is shorter than the rival's, or 0 if either is unknown. */
-export function rivalTimeoutMinusOwnMs({ options }: RaftState, rival: RequestVote): number {
+function rivalTimeoutMinusOwnMs({ options }: RaftState, rival: RequestVote): number {
   if (options.electionTimeoutMs === undefined || rival.electionTimeoutMs === undefined) return 0;
   return rival.electionTimeoutMs - options.electionTimeoutMs;
 }

@@ -20,7 +20,7 @@ import {
   beginEarlyElection,
   outranksCandidate,
   retrySoonInCaseOfSplitVote,
-  rivalTimeoutMinusOwnMs,
+  preferenceOverRival,
 } from "./early-election.ts";
 import type { MemberId, Term } from "./entry.ts";
 import { becomeLeader } from "./leader.ts";
@@ -160,7 +160,7 @@ function requestVotes(state: RaftState, term: Term, preVote: boolean): void {
   for (const voter of state.configurations.voters) if (voter !== state.id) state.send(voter, request);
 }
 
-function voteRequest({ id, log, options }: RaftState, term: Term, preVote: boolean): RequestVote {
+function voteRequest({ id, log, options, ranking }: RaftState, term: Term, preVote: boolean): RequestVote {
   const { lastIndex: lastLogIndex, lastTerm: lastLogTerm } = log;
   const { electionTimeoutMs } = options;
   return {
@@ -171,12 +171,13 @@ function voteRequest({ id, log, options }: RaftState, term: Term, preVote: boole
     lastLogTerm,
     preVote,
     electionTimeoutMs,
+    ranks: ranking.length === 0 ? undefined : ranking,
   };
 }
 
 export function handleRequestVote(state: RaftState, rpc: RpcId, request: RequestVote): void {
   if (request.preVote) {
-    if (rivalTimeoutMinusOwnMs(state, request) > 0 && outranksCandidate(state, request))
+    if (preferenceOverRival(state, request) > 0 && outranksCandidate(state, request))
       campaignAheadOfRival(state, request);
     // A pre-vote promises nothing, so its reply need not wait for the disk.
     const reply = preVoteReply(state, request);
@@ -195,8 +196,8 @@ export function handleRequestVote(state: RaftState, rpc: RpcId, request: Request
 }
 
 /**
- * Campaigns at once when a rival with a longer election timeout asks for a pre-vote, because the shorter timeout makes
- * this server the preferred leader. This happens only once per term, so that the rival can still win if it is the only
+ * Campaigns at once when a rival with a longer election timeout or a worse rank asks for a pre-vote, because this
+ * server is the preferred leader. This happens only once per term, so that the rival can still win if it is the only
  * server that can reach a majority.
  */
 function campaignAheadOfRival(state: RaftState, rival: RequestVote): void {

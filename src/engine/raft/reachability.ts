@@ -3,6 +3,7 @@ import { maxElectionTicks } from "./distance.ts";
 import type { LogIndex, MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { hasMajority, majority } from "./quorum.ts";
+import { compareRanks } from "./ranking.ts";
 import type { LeaderRole } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
@@ -77,7 +78,7 @@ export function reachableVotersFastestFirst(
 /**
  * Returns the possible targets of a leadership transfer, best first: the reachable voters that have free disk space.
  *
- * Voters that are caught up come first, ordered by shortest election timeout and then by longest log. Logs are seldom
+ * Voters that are caught up come first, ordered by shortest election timeout, then by rank, and then by longest log. Logs are seldom
  * equal under load, so a voter within one batch of the longest log counts as caught up.
  */
 export function leaderSuccessorsBestFirst(
@@ -93,7 +94,11 @@ export function leaderSuccessorsBestFirst(
   const rank = ({ matchIndex, electionTimeoutMs = ownTimeoutMs }: Progress): number =>
     bestIndex - matchIndex > maxBatchEntries ? Number.MAX_SAFE_INTEGER : electionTimeoutMs;
   return able.toSorted(
-    ([a, left], [b, right]) => rank(left) - rank(right) || right.matchIndex - left.matchIndex || a - b,
+    ([a, left], [b, right]) =>
+      rank(left) - rank(right) ||
+      compareRanks(state.ranking, a, b) ||
+      right.matchIndex - left.matchIndex ||
+      a - b,
   );
 }
 

@@ -66,10 +66,20 @@ export function transferLeadership(state: RaftState, to: MemberId | null): Leade
  */
 const RESIGN_COOLDOWN_ELECTION_TIMEOUTS = 5;
 
-/** Transfers leadership or steps down, and keeps this server from campaigning for a while. */
-export function resignLeadership(state: RaftState, how: "transfer" | "stepDown"): void {
+/**
+ * - "transfer": tries a transfer first, and steps down if that fails.
+ * - "abandon": steps down, and makes the best successor campaign although it lacks uncommitted entries. Its new term ends
+ *   the entries that are still on their way, each of which would postpone the election.
+ */
+export type Resignation = "transfer" | "abandon" | "stepDown";
+
+/** Gives up the leadership, and keeps this server from campaigning for a while. */
+export function resignLeadership(state: RaftState, how: Resignation): void {
   if (state.role.kind !== "leader") return;
   state.earliestCampaignTick = state.nowTick + RESIGN_COOLDOWN_ELECTION_TIMEOUTS * state.maxElectionTicks;
+  const [successor] = how === "abandon" ? leaderSuccessorsBestFirst(state, state.role) : [];
+  if (successor !== undefined)
+    state.send(successor[0], { kind: "timeoutNow", term: state.currentTerm, leaderId: state.id });
   const isTransferring = how === "transfer" && transferLeadership(state, null).kind === "accepted";
   if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
@@ -130,7 +140,12 @@ function isOwnRemovalCommitted({ configurations, commitIndex, isVoter }: RaftSta
 
 function sendTimeoutNow(state: RaftState, transfer: LeaderTransfer): void {
   const { currentTerm: term, id: leaderId } = state;
-  const request: TimeoutNow = { kind: "timeoutNow", term, leaderId };
+  const request: TimeoutNow = {
+    kind: "timeoutNow",
+    term,
+    leaderId,
+    isRequested: transfer.isTargetExplicit || undefined,
+  };
   if (transfer.lastTimeoutNow === null) state.events.push({ kind: "transferStarted", term, to: transfer.to });
   transfer.lastTimeoutNow = request;
   transfer.isTimeoutNowDue = false;

@@ -76,6 +76,11 @@ export class Peer {
     return !this.#roundTrips.isEmpty;
   }
 
+  /** Whether the member has answered the last measurements of the round trip. */
+  get isAnswering(): boolean {
+    return this.isReachable && this.#clock.nowMs() - this.#lastMeasuredAtMs < 3 * IDLE_PING_INTERVAL_MS;
+  }
+
   get isConnected(): boolean {
     return this.#connections.size > 0;
   }

@@ -62,6 +62,7 @@ export class LeadershipRecorder {
    * it maps the previous leader's id to the time of the last contact.
    */
   #lastElectionWon: { readonly atMs: number; readonly silent: ReadonlyMap<MemberId, number> } | null = null;
+  #lastMove: Extract<NodeEvent, { readonly kind: "outranked" }> | null = null;
   /** Whether each follower was unreachable at the last poll. */
   readonly #followerWasUnreachableAtLastPoll = new Map<MemberId, boolean>();
 
@@ -90,6 +91,9 @@ export class LeadershipRecorder {
         return this.#onLeaderLost(
           this.#lastKnownLeader?.id === this.#dependencies.node.status().id ? "noMajority" : "silent",
         );
+      case "outranked":
+        this.#lastMove = event;
+        return;
       case "transferStarted":
         return this.#recordStepDown(event.term);
       case "becameLeader":
@@ -213,8 +217,10 @@ export class LeadershipRecorder {
     if (this.isMemberShuttingDown) return;
     const { node, journal, audit } = this.#dependencies;
     const author = audit.authorOf({ kind: "transfer" });
-    const cause = author === null ? causeOfResigning(node) : "requested";
-    const text = `began to give up its leadership: ${electionCauseText(cause)}`;
+    const move = author === null && this.#lastMove?.term === term ? this.#lastMove : null;
+    this.#lastMove = null;
+    const cause = author !== null ? "requested" : move !== null ? "outranked" : causeOfResigning(node);
+    const text = `began to give up its leadership: ${move === null ? electionCauseText(cause) : moveText(move)}`;
     const event = { kind: "resigned", term, cause, text } as const;
     if (author !== null) return void journal.record({ ...event, ...author });
     const first = journal.storeOrCountRepeat(`resigned ${term} ${cause}`, event);
@@ -255,6 +261,21 @@ export class LeadershipRecorder {
       } else journal.record({ kind: "reachable", member, text: "responds again" });
     }
   }
+}
+
+const HANDICAP_TEXTS = {
+  distance: "it is far from the others or from the clients",
+  pauses: "its process keeps standing still",
+  uploads: "its link is too narrow for the writes",
+} as const;
+
+function moveText({
+  why,
+  to,
+  latencyMs,
+  expectedMs,
+}: Extract<NodeEvent, { readonly kind: "outranked" }>): string {
+  return `${HANDICAP_TEXTS[why]}. It adds about ${formatDuration(latencyMs)} to a write, and member ${to} would add ${formatDuration(expectedMs)}`;
 }
 
 function causeOfResigning(node: LeadershipRecorderDependencies["node"]): ElectionCause {

@@ -29,6 +29,7 @@ export type CheckedProperty =
   | "Everything is served again"
   | "A majority serves"
   | "Leader stays"
+  | "A good member leads"
   | "One cluster"
   | "Wanted size is reached"
   | "Wanted members stay"

@@ -210,6 +210,8 @@ export const SITE_FAULTS = [
   "farLeaderStopped",
   "allSitesRestarted",
 ] as const;
+/** The fault of sites/placement-round.ts. If the settings enable it, the run consists of that round. */
+export const PLACEMENT_FAULTS = ["sickLeader"] as const;
 /** The scenarios that test cluster resizing. Each round of resizing/resizing-rounds.ts runs one of them. */
 export const RESIZING_EVENTS = [
   "resized",
@@ -277,6 +279,7 @@ export type LifecycleFault =
   | ResizingFault
   | NetworkFault
   | SiteFault
+  | (typeof PLACEMENT_FAULTS)[number]
   | BackupFault
   | StandbyReplicationFault
   | TakeoverFault
@@ -342,6 +345,7 @@ export const FAULT_KINDS = [
   ...STANDBY_FAULTS,
   ...NETWORK_FAULTS,
   ...SITE_FAULTS,
+  ...PLACEMENT_FAULTS,
   ...RESIZING_FAULTS,
   ...OUTAGES,
   ...ROUND_OUTCOMES,

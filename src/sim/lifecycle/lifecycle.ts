@@ -18,11 +18,13 @@ import {
   isResizingRun,
   enabledNetworkFaults,
   enabledSiteFaults,
+  isPlacementRun,
   type SimulationSettings,
 } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
 import { runOutageRound } from "../outages/outage-rounds.ts";
 import { runResizingRounds } from "../resizing/resizing-rounds.ts";
+import { runPlacementRound } from "../sites/placement-round.ts";
 import { SiteRounds } from "../sites/site-rounds.ts";
 import { StandbyFaultRounds } from "../standby/standby-rounds.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "../trace.ts";
@@ -104,6 +106,7 @@ export class LifecycleRun {
     const rounds = Math.ceil(settings.faultPhaseUs / ROUND_DURATION_US);
     const needsPeers =
       enabledNetworkFaults(settings).length + enabledSiteFaults(settings).length > 0 ||
+      isPlacementRun(settings) ||
       isResizingRun(settings);
     void this.#runRoundsReplacingLostClusters(1, needsPeers ? 0 : rounds)
       .then(() => this.#runRoundsReplacingLostClusters(settings.servers, rounds))
@@ -166,6 +169,11 @@ export class LifecycleRun {
     }
     if (isResizingRun(settings)) {
       await runResizingRounds(site, this.#outcomeCounts, this.#roundsLeft);
+      this.#roundsLeft = 0;
+      return auditQuietSite(site);
+    }
+    if (isPlacementRun(settings)) {
+      await runPlacementRound(site, this.#outcomeCounts);
       this.#roundsLeft = 0;
       return auditQuietSite(site);
     }

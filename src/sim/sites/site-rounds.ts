@@ -6,27 +6,22 @@ import { defaultConfig } from "../../base/config/config.ts";
 import { check } from "../checks/violation.ts";
 import type { SiteFault } from "../faults/fault-kinds.ts";
 import { WorkloadClients, type OutcomeCounts } from "../lifecycle/clients.ts";
-import type { SimMachine } from "../lifecycle/machine.ts";
 import type { ClusterSite } from "../lifecycle/site.ts";
 import { PHASE_EVENT_SUBJECT } from "../trace.ts";
+import { awaitLeader, ELECTION_DEADLINE_MS, type Leadership } from "./leadership.ts";
 
 const ROUND_TRIPS_MS = [2, 30, 80, 150, 250, 330, 500] as const;
 const SITE_COUNT = 3;
-/** Enough to measure the links anew, to connect, and to hold a few elections. */
-const ELECTION_DEADLINE_MS = 15_000;
 /** The default of etcdctl. */
 const CALL_TIMEOUT_MS = 5000;
 const QUIET_TIME_MS = 6000;
 const MAX_TERMS_PER_LOST_LEADER = 2;
 
-interface Leadership {
-  readonly machine: SimMachine;
-  readonly term: number;
-}
-
 export class SiteRounds {
   readonly #site: ClusterSite;
   readonly #clients: WorkloadClients;
+  /** The handovers to a better placed member. Each rightly takes a term. */
+  #moveCount = 0;
 
   constructor(site: ClusterSite, outcomeCounts: OutcomeCounts) {
     this.#site = site;
@@ -37,7 +32,10 @@ export class SiteRounds {
   async run(kinds: readonly [SiteFault, ...SiteFault[]], rounds: number): Promise<void> {
     const site = this.#site;
     const { random, faultCounter, recordTraceEvent, fail } = site.environment;
-    for (const machine of site.machines) machine.config = defaultConfig();
+    for (const machine of site.machines) {
+      machine.config = defaultConfig();
+      machine.onLog = (line) => void (this.#moveCount += Number(line.includes("it is far from the others")));
+    }
     site.callTimeoutMs = CALL_TIMEOUT_MS;
     this.#drawDistances();
     await site.bootstrap();
@@ -79,43 +77,36 @@ export class SiteRounds {
       for (const each of site.machines) each.kill();
       return site.startInRandomOrder(1000);
     }
+    const movesBefore = this.#moveCount;
     if (kind === "farLeaderSilent") site.isolatedHosts.add(machine.host);
     else if (kind === "farLeaderKilled") machine.kill();
     else await machine.stop();
-    const next = await this.#awaitLeader(site.machines.filter((each) => each !== machine));
-    check("Leader stays", next.term - term <= MAX_TERMS_PER_LOST_LEADER, () => {
-      return `the loss of the leader of term ${term} took until term ${next.term}`;
-    });
+    const next = await awaitLeader(
+      site,
+      this.#clients,
+      site.machines.filter((each) => each !== machine),
+    );
+    check(
+      "Leader stays",
+      next.term - term <= MAX_TERMS_PER_LOST_LEADER + this.#moveCount - movesBefore,
+      () => {
+        return `the loss of the leader of term ${term} took until term ${next.term}`;
+      },
+    );
     site.isolatedHosts.clear();
     machine.start();
   }
 
   async #checkLeaderStays(): Promise<Leadership> {
     const site = this.#site;
-    const first = await this.#awaitLeader(site.machines);
+    const movesBefore = this.#moveCount;
+    const first = await awaitLeader(site, this.#clients, site.machines);
     await site.sleep(QUIET_TIME_MS);
-    const last = await this.#awaitLeader(site.machines);
-    check("Leader stays", last.term === first.term, () => {
+    const last = await awaitLeader(site, this.#clients, site.machines);
+    check("Leader stays", last.term - first.term <= this.#moveCount - movesBefore, () => {
       return `without a fault, the term rose from ${first.term} to ${last.term}`;
     });
     return last;
-  }
-
-  /** Resolves when one of the machines leads, and has acknowledged a write. */
-  async #awaitLeader(machines: readonly SimMachine[]): Promise<Leadership> {
-    const site = this.#site;
-    const deadlineMs = site.clock.nowMs() + ELECTION_DEADLINE_MS;
-    for (; ; await site.sleep(100)) {
-      const statuses = await site.statusesOf(machines);
-      for (const [at, machine] of machines.entries()) {
-        const status = statuses[at];
-        if (status?.role === "leader" && (await this.#clients.put(machine)))
-          return { machine, term: status.term };
-      }
-      check("A majority serves", site.clock.nowMs() < deadlineMs, () => {
-        return `no leader accepts a write for ${ELECTION_DEADLINE_MS / 1000} s`;
-      });
-    }
   }
 
   async #awaitAllServing(): Promise<void> {

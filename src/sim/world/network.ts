@@ -204,6 +204,7 @@ export class SimNetwork {
         const untilUs = this.#busyUntilUsByLink.get(`${from}>${to}`);
         return untilUs === undefined ? null : Math.max(0, this.#environment.timeline.nowUs - untilUs) / 1000;
       },
+      linkTo: (to) => real.linkTo?.(to) ?? null,
       roundTripMs: (to) => real.roundTripMs?.(to) ?? 0,
       setPeers: (configuration) => real.setPeers(configuration),
       close: () => real.close(),

@@ -29,9 +29,7 @@ interface ServerCardProps extends ServerProps {
   readonly onDetailsToggled: (isOpen: boolean) => void;
 }
 
-type FigureFormatters = Readonly<
-  Record<string, (server: ServerStatus, leader: ServerStatus | null) => string | null>
->;
+type FigureFormatters = Readonly<Record<string, (server: ServerStatus) => string | null>>;
 
 const MAIN_FIGURES: FigureFormatters = {
   Memory: ({ usage }) => usage && formatSize(usage.memoryBytes),
@@ -48,10 +46,8 @@ const DETAILED_FIGURES: FigureFormatters = {
   Committed: ({ commitIndex }) => formatCount(commitIndex),
   Applied: ({ lastApplied }) => formatCount(lastApplied),
   "Disk free": ({ usage }) => usage && formatSize(usage.freeDiskBytes),
-  "RTT to leader": ({ id }, leader) => {
-    const trip = leader?.roundTrips?.find((each) => each.id === id);
-    return trip === undefined ? null : formatDuration(trip.timeUs / 1000);
-  },
+  "Round trips": ({ roundTrips = [] }) =>
+    roundTrips.map(({ id, timeUs }) => `${formatDuration(timeUs / 1000)} to ${id}`).join(", ") || null,
   Release: ({ version }) => version,
 };
 
@@ -61,7 +57,6 @@ export function ServerCard(props: ServerCardProps) {
   const title = memberName(status.members, id);
   const isLeader = leaderOf(status) === id;
   const [tone, role] = roleBadge(server, isLeader, requestedStop);
-  const leader = status.members.find((each) => each.id === leaderOf(status))?.server ?? null;
   const committed = Math.max(...status.members.map((each) => each.server?.commitIndex ?? 0));
   const behind = committed - (server?.lastApplied ?? 0);
   const figures = (formatters: FigureFormatters) => (
@@ -69,7 +64,7 @@ export function ServerCard(props: ServerCardProps) {
       {Object.entries(formatters).map(([label, valueOf]) => (
         <div key={label}>
           <dt class="muted small">{label}</dt>
-          <dd>{(server && valueOf(server, leader)) ?? "–"}</dd>
+          <dd>{(server && valueOf(server)) ?? "–"}</dd>
         </div>
       ))}
     </dl>

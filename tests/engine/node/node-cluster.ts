@@ -45,6 +45,8 @@ export class NodeCluster {
   readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
   /** Of a message, in one direction. */
   latencyMs = 1;
+  /** What the transport reports as the speed of slow uploads. */
+  slowUploads: (from: MemberId, to: MemberId) => number | undefined = () => undefined;
   /** The round trip between two sites, which adds to the latencies, and which the transport reports. */
   distanceMs: (from: MemberId, to: MemberId) => number = () => 0;
   /** For servers that start from now on. */
@@ -231,6 +233,10 @@ export class NodeCluster {
     return {
       connectToDetectPeerExit: () => () => {},
       msSinceUploadProgress: () => this.sinceProgressMs,
+      linkTo: (to) =>
+        to === from || !reaches(to)
+          ? null
+          : { roundTripMs: this.distanceMs(from, to), slowUploadBytesPerSecond: this.slowUploads(from, to) },
       roundTripMs: (to) => (to === from ? 0 : this.distanceMs(from, to)),
       setPeers: (latest) => {
         peers = latest;

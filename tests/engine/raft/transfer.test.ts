@@ -36,7 +36,7 @@ describe("a leader that transfers leadership", () => {
     });
     expect(calls(leader.drainOutbox())).toEqual([]);
     for (const { to, request } of entries) if (to === 2) leader.receive(to, request, accepted(1));
-    expect(calls(leader.drainOutbox())).toEqual([[2, timeoutNow(1, 0)]]);
+    expect(calls(leader.drainOutbox())).toEqual([[2, { ...timeoutNow(1, 0), isRequested: true }]]);
     expect(leader.events.at(-1)).toEqual({ kind: "transferStarted", term: 1, to: 2 });
   });
 

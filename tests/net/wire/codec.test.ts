@@ -182,10 +182,12 @@ describe("messages between servers", () => {
 
   test("TimeoutNow and its reply are decoded exactly", () => {
     const request = { kind: "timeoutNow", term: 3, leaderId: 0 } as const;
-    expect(timeoutNowRequestFromWire({ ...request, clusterId: "c" })).toEqual(request);
+    expect(timeoutNowRequestFromWire({ ...request, clusterId: "c", isRequested: false })).toEqual(request);
     const reply = { kind: "timeoutNowReply", term: 4, success: true } as const;
     expect(timeoutNowReplyFromWire(reply)).toEqual(reply);
-    expect(() => timeoutNowRequestFromWire({ term: -3, leaderId: 0, clusterId: "" })).toThrow(/term is -3/);
+    expect(() =>
+      timeoutNowRequestFromWire({ term: -3, leaderId: 0, clusterId: "", isRequested: false }),
+    ).toThrow(/term is -3/);
   });
 
   test("L1: a reply with an error contains no read index", () => {
@@ -204,7 +206,7 @@ describe("messages between servers", () => {
       lastLogTerm: 2,
       preVote: true,
     } as const;
-    expect(requestVoteFromWire({ ...vote, clusterId: "c", history: null })).toEqual(vote);
+    expect(requestVoteFromWire({ ...vote, clusterId: "c", history: null, ranks: [] })).toEqual(vote);
   });
 
   test("R10, P6: an AppendEntries reply contains the conflict hint and whether the disk is full", () => {

@@ -1,7 +1,7 @@
 import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules N1 to N5, and E18: each of these stops a majority that could serve. */
+/** Rules N1 to N5, E18 and E19: each of these stops a majority that could serve. */
 export const outageMutants: readonly Mutant[] = [
   {
     name: "election-needs-dns",
@@ -40,5 +40,16 @@ export const outageMutants: readonly Mutant[] = [
       },
     ],
     focus: among(3, "farLeaderSilent"),
+  },
+  {
+    name: "sick-leader-stays",
+    seed: 1,
+    rule: "E19",
+    violates: "A good member leads",
+    what: "A leader never finds a successor much better than itself.",
+    file: "src/engine/node/placement/leader-placement.ts",
+    find: "const MIN_GAIN_MS = 20;",
+    replace: "const MIN_GAIN_MS = Infinity;",
+    focus: among(3, "sickLeader"),
   },
 ];

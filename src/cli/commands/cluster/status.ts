@@ -12,6 +12,8 @@ import { renderTable, type Cell } from "../../shared/table.ts";
 import { MEMBER_NAME_HEADINGS, memberNameCells } from "../../shared/named-member.ts";
 import { mergeArchiveStatuses, archiveSummaryLine, describeArchiveGaps } from "../../../health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
+import { formatDuration } from "../../../base/format.ts";
+import { roundTripMs } from "../../../health/placement.ts";
 import { standbySummaryLines } from "../../../health/standby.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
@@ -35,7 +37,7 @@ export const statusCommand = defineClientCommand({
   details:
     "COMMIT and APPLIED are the index of the last log entry that is committed and applied on the server, SNAPSHOT that " +
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
-    "Problems are listed below the table. They do not change the exit code, as they do for raftkv check.",
+    "The round trips between the servers, and any problems, are listed below the table. Problems do not change the exit code, as they do for raftkv check.",
   defaultTimeoutSeconds: 5,
   loginUnavailableAdvice: "This command also works without --user",
   async run(values) {
@@ -58,6 +60,7 @@ export const statusCommand = defineClientCommand({
     const parts = [
       `${heading}, ${clusterVersionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
+      ...roundTripLines(members),
       ...standbySummaryLines(members).map((note) => escapeUnprintable(note)),
       ...(backupLagMs === null ? [] : [formatBackupSummary(members)]),
       ...describeArchiveGaps(members).map((note) => `note: ${escapeUnprintable(note)}`),
@@ -103,6 +106,16 @@ export function formatBackupSummary(members: readonly MemberStatus[]): string {
 /** Formats a problem as one line. The text is escaped, because a member's name may contain a newline. */
 export function problemLine({ severity, text }: Problem): string {
   return `${severity}: ${escapeUnprintable(text)}`;
+}
+
+function roundTripLines(members: readonly MemberStatus[]): readonly string[] {
+  const pairs = members.flatMap(({ id: a }, at) =>
+    members.slice(at + 1).flatMap(({ id: b }) => {
+      const ms = roundTripMs(members, a, b);
+      return ms === null ? [] : `${a}-${b} ${formatDuration(ms)}`;
+    }),
+  );
+  return pairs.length === 0 ? [] : [`round trips: ${pairs.join(", ")}`];
 }
 
 function clusterVersionText(version: number | null, members: readonly MemberStatus[]): string {

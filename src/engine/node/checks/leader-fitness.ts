@@ -64,6 +64,7 @@ type LeaderFitnessDependencies = Pick<
 >;
 
 export class LeaderFitnessCheck {
+  onResign: () => void = () => {};
   /** The health information that this server sends to its leader while it is a follower. */
   readonly selfCheckAsFollower: FollowerDiskAndNetworkCheck;
   readonly #dependencies: LeaderFitnessDependencies;
@@ -135,6 +136,7 @@ export class LeaderFitnessCheck {
     this.#remainingResignCooldownMs = RESIGN_COOLDOWN_MULTIPLIER * this.#replicationStallTimeoutMs;
     if (this.#diskReadsFailingForMs > 0) this.#fileRepairTimeoutMs *= FILE_REPAIR_TIMEOUT_GROWTH_FACTOR;
     onEvent({ kind: "givingWay", term: this.#term, why });
+    this.onResign();
     raft.resignLeadership(why === "entriesDoNotArrive" ? "stepDown" : "transfer");
     wake();
   }

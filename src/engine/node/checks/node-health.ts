@@ -43,6 +43,15 @@ export class NodeHealth {
     );
   }
 
+  /** The round trips to the members that answer this one. */
+  get roundTrips(): readonly { readonly id: MemberId; readonly timeUs: number }[] {
+    const { raft, transport } = this.#context;
+    return raft.status().configuration.flatMap(({ id }) => {
+      const link = transport.linkTo?.(id) ?? null;
+      return link === null ? [] : { id, timeUs: Math.round(1000 * link.roundTripMs) };
+    });
+  }
+
   get stallCause(): StallCause | null {
     if (this.#context.raft.status().diskStalled) return "disk";
     return this.#proposer.pendingWriteStats.hasTimedOutProposals ? "commit" : null;
