@@ -490,6 +490,7 @@ export interface Vitals {
   readonly pauseMs?: number;
   readonly narrowLinkBytesPerSecond?: number;
   readonly pauseAsLeaderMs?: number;
+  readonly hasLongGateWaits?: boolean;
 }
 
 export interface RoundTrip {

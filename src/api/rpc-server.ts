@@ -39,7 +39,7 @@ export interface CallContext extends CallWithCallerInfo {
   /** The milliseconds until the call's deadline, or null if it has no deadline. */
   readonly remainingMs: number | null;
   readonly record: CallRecord;
-  readonly memory: Pick<ServerCall["memory"], "enterGate">;
+  readonly memory: Pick<ServerCall["memory"], "enterGate" | "keepInsideGate">;
 }
 
 /**
@@ -143,6 +143,7 @@ export interface RpcServerOptions {
   /** Applies rate limits to calls. */
   readonly gate?: RateGate | null;
   readonly access?: CallPipelineDependencies["access"];
+  readonly machine?: CallPipelineDependencies["machine"];
   /** Whether this is a client port, which does not serve the methods that only members call. */
   readonly isForClients?: boolean;
   /** Called when a call begins. Returns a callback for its final status. */
@@ -171,6 +172,7 @@ export class RpcServer {
     guard = null,
     gate = null,
     access,
+    machine,
     isForClients = false,
     tls = null,
     onCallStarted,
@@ -180,7 +182,7 @@ export class RpcServer {
   }: RpcServerOptions = {}) {
     this.queue = queue;
     this.#rateGate = gate;
-    this.#pipelineDependencies = { queue, access, guard };
+    this.#pipelineDependencies = { queue, access, machine, guard };
     this.#isClientPort = isForClients;
     this.#server = transport({
       tls,

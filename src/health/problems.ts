@@ -67,6 +67,7 @@ const PROBLEM_KINDS = {
   quotaLow: { severity: "warning", title: "Quota almost reached" },
   indexLow: { severity: "warning", title: "Memory almost full" },
   memoryLow: { severity: "warning", title: "Memory almost full" },
+  largeCallsWait: { severity: "warning", title: "Large calls wait" },
   descriptorsLow: { severity: "warning", title: "Many connections" },
   backupFailing: { severity: "warning", title: "Backup failing" },
   backupSilent: { severity: "warning", title: "No backup agent" },

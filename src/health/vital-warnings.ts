@@ -11,6 +11,7 @@ type ResourceWarningKind =
   | "quotaLow"
   | "indexLow"
   | "memoryLow"
+  | "largeCallsWait"
   | "descriptorsLow"
   | "repaired";
 
@@ -29,7 +30,12 @@ const WARN_AT_FRACTION_OF_KEY_INDEX_LIMIT = 0.95;
 export function resourceWarnings(server: ServerStatus): readonly Warning[] {
   const { vitals } = server;
   if (!vitals) return diskWarnings(server);
-  return [...diskWarnings(server), ...resourceLimitWarnings(server, vitals), ...certificateWarnings(vitals)];
+  return [
+    ...diskWarnings(server),
+    ...resourceLimitWarnings(server, vitals),
+    ...gateWarnings(vitals),
+    ...certificateWarnings(vitals),
+  ];
 }
 
 function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: ServerStatus): readonly Warning[] {
@@ -86,6 +92,12 @@ function resourceLimitWarnings({ alarms = [], indexFull }: ServerStatus, vitals:
       `its ${vitals.connectionsLimit} connections. Find the client that opens them, or raise the limit of open files (ulimit -n).`,
     ),
   ];
+}
+
+function gateWarnings({ hasLongGateWaits }: Vitals): readonly Warning[] {
+  const text =
+    'lets large calls wait for seconds, because others hold its memory for answers. Find the slow or heavy clients with "raftkv top", or add memory.';
+  return hasLongGateWaits === true ? [["largeCallsWait", text]] : [];
 }
 
 function nearLimitWarning(

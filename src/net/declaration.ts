@@ -30,6 +30,28 @@ export type FrontendRoute =
   /** The frontend has a dedicated handler for the method. */
   | "own";
 
+/** The slot of the gate (grpc/gate.ts) that a method's work needs. */
+export type SlotKind =
+  /** The work does not depend on the size of the store. A long answer still takes a slot while it is encoded. */
+  | "none"
+  /** The size is known only once the handler has chosen a revision or a batch, so the handler enters the gate. */
+  | "inHandler"
+  | SlotKindOfPipeline;
+
+/** The pipeline takes these slots before the handler runs. api/calls/slots.ts has their sizes. */
+export type SlotKindOfPipeline =
+  | "page"
+  | "journal"
+  | "etcdSnapshot"
+  | "snapshotChunk"
+  | "snapshotTransfer"
+  | "stateHash"
+  | "indexHash"
+  | "historyHash"
+  | "leaseKeys"
+  | "leaseIds"
+  | "leaseCopies";
+
 /** The point in a call at which a member checks the caller's permissions. */
 type PermissionCheckTiming =
   /** Checked before the request is read. This is the default for methods that access no keys. */
@@ -101,6 +123,7 @@ interface MethodTraits {
 interface MethodSpec<Request> extends Omit<MethodTraits, "check"> {
   readonly requiredPrivilege: PrivilegeClass;
   readonly format: RequestSpec<Request>;
+  readonly slot: SlotKind;
   readonly check: PermissionCheckTiming;
   /**
    * How a frontend routes the method; absent if frontends do not route it. Routing checks no permissions: the method's
@@ -124,6 +147,7 @@ export interface MethodDeclaration<Request = unknown> extends MethodSpec<Request
 export function declareRpc<Request>(
   rights: PrivilegeClass,
   format: RequestSpec<Request>,
+  slot: SlotKind,
   frontend: FrontendRoute | null,
   json: readonly string[],
   traits: MethodTraits = {},
@@ -133,6 +157,7 @@ export function declareRpc<Request>(
     ...traits,
     requiredPrivilege: rights,
     format,
+    slot,
     check,
     jsonGatewayPaths: json,
     ...(frontend !== null && { frontend }),
@@ -140,14 +165,15 @@ export function declareRpc<Request>(
 }
 
 /** Declares a method of etcd's API. Its handler checks permissions itself, to report errors in the same order as etcd. */
-export const declareEtcdRpc: typeof declareRpc = (rights, format, frontend, json, traits) =>
-  declareRpc(rights, format, frontend, json, { check: "inHandler", ...traits });
+export const declareEtcdRpc: typeof declareRpc = (rights, format, slot, frontend, json, traits) =>
+  declareRpc(rights, format, slot, frontend, json, { check: "inHandler", ...traits });
 
+/** Declares a method that only members call. It takes no slot, so that clients cannot hold it up. */
 export function declarePeerRpc(
   peer: NonNullable<MethodTraits["peer"]>,
   traits: MethodTraits = {},
 ): MethodSpec<PlaceholderForGeneratedType> {
-  return declareRpc("raft", KEYLESS_SPEC, null, [], { ...traits, peer });
+  return declareRpc("raft", KEYLESS_SPEC, "none", null, [], { ...traits, peer });
 }
 
 type DeclaredMethods<Name, Rows> = {

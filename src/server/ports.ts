@@ -58,6 +58,7 @@ export class MemberRpcServers {
               }),
         gate: services.rateLimitingService.gate,
         access: etcd.access,
+        machine: engine.machine,
         isForClients,
         onClientRefused: onRefused,
         onConnectionDropped: throttledConnectionLogger(process.log, "connection closed"),

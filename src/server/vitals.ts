@@ -3,6 +3,7 @@
  * frontends need that RPC to find the leader.
  */
 import type { LimitViolationTracker } from "../api/limits/limit-tally.ts";
+import { processMemoryBudget } from "../api/rpc-server.ts";
 import { demandsMemberProof, type Stage } from "../auth/admit.ts";
 import { accessSettingsOf } from "./access/member-guard.ts";
 import { admissionAtClientPorts } from "./access/client-port-rules.ts";
@@ -47,6 +48,7 @@ export function collectVitals(
     hasRecentRepair: metrics.repairs.hasRecentRepair,
     hasRefusingQuota: tally.wasAnyLimitRecentlyEnforced(QUOTA_KINDS),
     hasDelayingRate: tally.wasAnyLimitRecentlyEnforced(RATE_LIMIT_KINDS),
+    ...(processMemoryBudget.get().gate.hasRecentlyStarved && { hasLongGateWaits: true }),
     ...incidents.vitals,
     ...(isRootPasswordUnused(server, machine) && { hasUnusedRootPassword: true }),
     peerAccess: describePeerAccess(server, stage),

@@ -9,7 +9,7 @@ export function anonymousCall(remainingMs: number | null = null): CallContext {
     remainingMs,
     record: new CallRecord(),
     header: () => null,
-    memory: { enterGate: async () => {} },
+    memory: { enterGate: async () => {}, keepInsideGate() {} },
     connection: new EventEmitter() as ByteStream,
   };
 }

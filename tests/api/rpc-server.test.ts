@@ -1,11 +1,12 @@
 import { connect as connectSocket, type Socket } from "node:net";
 import { afterEach, expect, test } from "bun:test";
 import { PREFACE } from "../../src/net/grpc/http2/connection.ts";
+import { MemoryBudget } from "../../src/net/grpc/http2/memory-budget.ts";
 import { SETTING_ID } from "../../src/net/grpc/http2/settings.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { grpcErrorWithReason } from "../../src/net/wire/etcd-errors.ts";
-import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
+import { RpcServer, type Handlers, type RpcServerOptions } from "../../src/api/rpc-server.ts";
 import { encodeWtf8 } from "../../src/base/text.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
@@ -22,9 +23,9 @@ afterEach(async () => {
 });
 
 /** Starts a server that has only the handlers of this test. */
-async function serve(handlers: Partial<Handlers<"KeyValueStore">>) {
+async function serve(handlers: Partial<Handlers<"KeyValueStore">>, options: RpcServerOptions = {}) {
   const port = await freePorts(1);
-  const server = new RpcServer();
+  const server = new RpcServer(options);
   server.addService("KeyValueStore", handlers as Handlers<"KeyValueStore">);
   await server.listen(["127.0.0.1"], port);
   closers.push(() => server.close());
@@ -97,18 +98,24 @@ test("I2: messages of several megabytes arrive unchanged in both directions", as
   expect(value.toString() === text).toBe(true);
 });
 
-longTest("I3: a client that does not read large answers is closed before they take much memory", async () => {
-  const { port } = await serve({
-    Get: async () => ({ value: Buffer.alloc(1024 * 1024) }),
-    ping: async () => ({ success: true }),
-  });
-  closers.push(closeAll);
-  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
-  for (let id = 1; id < 512; id += 2) peer.call(id, "/raft.KeyValueStore/Get");
-  peer.flush();
-  await waitFor("it is closed", () => peer.isClosed);
-  expect(await connect(port).call("ping", {}, TIMEOUT_MS)).toMatchObject({ success: true });
-});
+longTest(
+  "I3: a client that does not read large answers is closed when they leave too little memory",
+  async () => {
+    const { port } = await serve(
+      {
+        Get: async () => ({ value: Buffer.alloc(1024 * 1024) }),
+        ping: async () => ({ success: true }),
+      },
+      { memoryBudget: new MemoryBudget(160 * 1024 * 1024) },
+    );
+    closers.push(closeAll);
+    const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
+    for (let id = 1; id < 512; id += 2) peer.call(id, "/raft.KeyValueStore/Get");
+    peer.flush();
+    await waitFor("it is closed", () => peer.isClosed);
+    expect(await connect(port).call("ping", {}, TIMEOUT_MS)).toMatchObject({ success: true });
+  },
+);
 
 longTest("F4: a server that closes answers calls in flight, and cuts off those that do not end", async () => {
   const slow = Promise.withResolvers<object>();

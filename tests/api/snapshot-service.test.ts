@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 import { serveSnapshotRpc, type SnapshotContext } from "../../src/api/etcd/cluster/snapshot-service.ts";
 import type { ReadReadiness } from "../../src/engine/node/linearizable-reads.ts";
 import type { RaftStatus } from "../../src/engine/raft/status.ts";
@@ -56,7 +57,14 @@ async function outcomeIn(situation: Situation): Promise<string> {
     remainingMs: null,
     connection: {},
     header: () => `${needsLeader}`,
-    memory: { holdForStreamingHandler() {}, async enterGate() {} },
+    memory: {
+      holdForStreamingHandler() {},
+      runInsideGate: (_: unknown, work: () => unknown) => work(),
+      keepInsideGate() {},
+    },
+    record: new CallRecord(),
+    replenishWindow() {},
+    chargeMemory() {},
     markHandlerRunning() {},
     send() {},
     sendPartOfMessage() {
@@ -67,7 +75,9 @@ async function outcomeIn(situation: Situation): Promise<string> {
     end: () => resolve("sent"),
     fail: ({ message }: Error) => resolve(message),
   };
-  serveSnapshotRpc(context as unknown as SnapshotContext)[1](call as unknown as ServerCall);
+  serveSnapshotRpc(context as unknown as SnapshotContext)[1](call as unknown as ServerCall).onMessage(
+    Buffer.alloc(0),
+  );
   events.push(await promise);
   expect(machine.store.segments.pins.oldestRevision).toBe(Infinity);
   return events.join("; ");

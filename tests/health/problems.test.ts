@@ -32,6 +32,7 @@ test.each<[string, readonly MemberStatus[]]>([
     "indexLow 0, memoryLow 0, descriptorsLow 0",
     members(vitals({ indexBytes: 95, memoryBytes: 90, connections: 90 })),
   ],
+  ["largeCallsWait 0", members(vitals({ hasLongGateWaits: true }))],
   ["diskSlow 0, repaired 0", members(vitals({ slowSyncMs: 1200, hasRecentRepair: true }))],
   [
     "certificateExpired 1, certificateExpires 0",

@@ -5,7 +5,6 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
-import { MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
 import { Download } from "../../net/grpc/client/download.ts";
 import { services } from "../../net/wire/definition.ts";
 import { snapshotWindowBytes } from "../../net/snapshot-window.ts";
@@ -95,11 +94,6 @@ async function* relayTransfer(
   signal: AbortSignal,
 ): AsyncGenerator<object> {
   const windowBytes = snapshotWindowBytes();
-  // Besides the window, one chunk may be arriving, and one leaving.
-  await call.memory.enterGate({
-    keptBytes: windowBytes + 2 * MAX_LEGACY_OR_BACKUP_CHUNK_BYTES,
-    chunkBytes: 0,
-  });
   const { address, dialer } = await findMember(
     current,
     args.to,

@@ -47,8 +47,6 @@ const MAX_AGENT_ID_LENGTH = 64;
 const MAX_REPORT_TEXT_LENGTH = 4096;
 /** A batch of the log is held as entries, in their wire format, and as bytes. */
 const LOG_BATCH_SLOT: SlotSize = { keptBytes: 3 * 1024 * 1024, chunkBytes: 1024 * 1024 };
-/** A hash of the state holds a buffer for values, and a list of all leases. */
-const STATE_HASH_SLOT: SlotSize = { keptBytes: 4 * 1024 * 1024, chunkBytes: 0 };
 
 export interface BackupContext extends SnapshotContext {
   readonly identity: Pick<ServerIdentity, "clusterId" | "serverId">;
@@ -106,14 +104,13 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 
     TakeBase: takeBase,
 
-    ReadBase: async (args, call) => {
+    ReadBase: async (args) => {
       checkTarget(args);
-      return readSnapshotChunk(snapshots, args, call);
+      return readSnapshotChunk(snapshots, args);
     },
 
-    ReadHash: async (args, call) => {
+    ReadHash: async (args) => {
       checkTarget(args);
-      await call.memory.enterGate(STATE_HASH_SLOT);
       return { ...(await node.logFeed.hashCurrentState()), waypoints: node.logFeed.lineageSamples };
     },
 

@@ -6,6 +6,7 @@
  *   decode      decodes the request, once (request.ts)
  *   limit       applies the keys' rate limits (../limits/rate-gate.ts); a call without access to the keys is not charged
  *   authorise   checks the latest permissions
+ *   gate        waits for the slot that the method declares (slots.ts)
  *   handle      runs the handler
  *   answer      sends the response (responses.ts) or an error status
  *   account     records the call's cost (../load/finished-calls.ts)
@@ -30,6 +31,8 @@ import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { responseSizeEstimator } from "../etcd/kv/answer-size.ts";
 import { checkHasLeaderIfRequired } from "../etcd/leader-requirement.ts";
 import { schemaDecoder, cachingRequestDecoder, nativeMethodCodec } from "./request.ts";
+import { slotSizerOf } from "./slots.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { sendBytes, sendReply } from "./responses.ts";
 import { createUnaryMethod } from "../../net/grpc/server/unary-method.ts";
 import {
@@ -66,6 +69,8 @@ export interface CallPipelineDependencies {
   readonly hasLeader?: (() => boolean) | undefined;
   /** Unlike `hasLeader`, this is false during an election. A unary call then fails at once, and its client can go elsewhere. */
   readonly knowsLeaderNow?: () => boolean;
+  /** The state whose size decides the slots. A frontend has none. */
+  readonly machine?: Pick<StateReader, "store"> | undefined;
   /** Checks permissions. Required for methods that are declared with `check: "linearizable"`. */
   readonly access?: Pick<StoreAccess, "catchUpAuthorizeAndRun"> | undefined;
   /**
@@ -181,7 +186,7 @@ export function reportsErrorsInReply({ service }: MethodDeclaration): boolean {
 }
 
 function withRequestChecks<Request, Result>(
-  { requestLimits, hasLeader, access }: CallPipelineDependencies,
+  { requestLimits, hasLeader, access, machine }: CallPipelineDependencies,
   rpc: MethodDeclaration<Request>,
   handler: (request: Request, call: ServerCall, bytes: Buffer) => Promise<Result>,
 ): (call: ServerCall, bytes: Buffer) => Promise<Result> {
@@ -189,13 +194,24 @@ function withRequestChecks<Request, Result>(
   const leader = hasLeader === undefined ? null : { hasLeader };
   const checker =
     rpc.check === "linearizable" ? requireDefined(access, `nothing checks the rights of ${rpc.path}`) : null;
-  const authorized: typeof handler =
+  const withRightsCheck = (next: typeof handler): typeof handler =>
     checker === null
-      ? handler
+      ? next
       : (request, call, bytes) =>
           checker.catchUpAuthorizeAndRun(call, rpc.format.keys?.(request) ?? null, () =>
-            handler(request, call, bytes),
+            next(request, call, bytes),
           );
+  const sizeSlot = slotSizerOf(rpc);
+  // After a wait, the handler reads a later state, so the caller's rights must hold for that state.
+  const afterWait = withRightsCheck(handler);
+  const gated: typeof handler = (request, call, bytes) => {
+    const slot = sizeSlot?.(request, machine?.store ?? null) ?? null;
+    if (slot === null) return handler(request, call, bytes);
+    return call.memory.runInsideGate(slot, (hasWaited) =>
+      (hasWaited ? afterWait : handler)(request, call, bytes),
+    );
+  };
+  const authorized = withRightsCheck(sizeSlot === null ? handler : gated);
   return (call, bytes) => {
     if (leader !== null) checkHasLeaderIfRequired(leader, call);
     return authorized(decode(call, bytes), call, bytes);

@@ -30,7 +30,7 @@ export async function runPinnedSteps<R>(
  * Runs a generator to completion, sharing the event loop with other calls. The first step runs at once. Rejects with
  * GrpcError if `pin` expires or `call` ends.
  *
- * If the memory that the steps hold depends on the store, the call must first enter the gate (`CallMemory.enterGate`).
+ * If the memory that the steps hold depends on the store, the call must first enter the gate (see the slots in net/methods.ts).
  */
 export async function runStepsOnQueue<R>(
   queue: FairScheduler,

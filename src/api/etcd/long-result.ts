@@ -2,6 +2,7 @@
  * Encodes a large result one chunk at a time, only as fast as the client reads. The output equals that of
  * kv/txn/result-codec.ts. Protobuf puts a message's length before its content, so all sizes are computed first.
  */
+import { memoryShares } from "../../base/process/memory-shares.ts";
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { retryAfterRepair } from "../../engine/kv/damaged-values.ts";
@@ -32,7 +33,6 @@ import { EMPTY_CHUNK_WHILE_REPAIRING, emptyChunkIfRepairingElseThrow } from "./d
 
 /** The maximum number of keys per chunk. Such a chunk takes well under a millisecond to encode. */
 export const KEYS_PER_CHUNK = 1024;
-const CHUNK_BYTES = 256 * 1024;
 
 /** A chunk of at least this size is sent without being merged with others, which saves a copy. */
 export const MIN_CHUNK_BYTES_TO_SEND_ALONE = 8192;
@@ -155,6 +155,7 @@ function findResultsThatFitOneChunk(
   results: readonly OperationResult[],
   start: number,
 ): { readonly end: number; readonly byteLength: number } {
+  const { answerChunkBytes } = memoryShares.get();
   let [end, byteLength] = [start, 0];
   for (const limit = Math.min(results.length, start + KEYS_PER_CHUNK); end < limit; end++) {
     const result = results[end] as OperationResult;
@@ -162,7 +163,7 @@ function findResultsThatFitOneChunk(
       returnedKeyCount(result) > MAX_KEYS_WITHOUT_YIELD
         ? Infinity
         : encodedResponseOpSize(result, MAX_EAGER_ENCODE_BYTES);
-    if (bytes > MAX_EAGER_ENCODE_BYTES || byteLength > CHUNK_BYTES) break;
+    if (bytes > MAX_EAGER_ENCODE_BYTES || byteLength > answerChunkBytes) break;
     byteLength += bytes;
   }
   return { end, byteLength };
@@ -199,9 +200,10 @@ interface ChunkBounds {
 
 function nextChunkBounds(versions: VersionList, start: number): ChunkBounds {
   const limit = Math.min(versions.length, start + KEYS_PER_CHUNK);
+  const { answerChunkBytes } = memoryShares.get();
   let end = start;
   let bytes = 0;
-  while (end < limit && bytes < CHUNK_BYTES)
+  while (end < limit && bytes < answerChunkBytes)
     bytes += keyValueFieldSize(versions.keyVersionViewAt(end++), versions.includedFields);
   return { startIndex: start, endIndex: end, bytes };
 }
@@ -245,6 +247,7 @@ function concatMessages(parts: readonly ChunkedMessage[]): ChunkedMessage {
 
 /** Merges small chunks, so that each does not become its own HTTP/2 frame. */
 function* coalesceChunks(chunks: Iterable<Uint8Array>): Generator<Uint8Array> {
+  const { answerChunkBytes } = memoryShares.get();
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const chunk of chunks) {
@@ -257,7 +260,7 @@ function* coalesceChunks(chunks: Iterable<Uint8Array>): Generator<Uint8Array> {
       small.push(chunk);
       bytes += chunk.length;
     }
-    if (bytes > 0 && (isLarge || bytes >= CHUNK_BYTES)) {
+    if (bytes > 0 && (isLarge || bytes >= answerChunkBytes)) {
       yield Buffer.concat(small.splice(0));
       bytes = 0;
     }

@@ -1,7 +1,6 @@
 /** Implements the Journal service of raft.proto, and supplies the event list for the cluster's Status reply. */
 import { eventKindTraits } from "../../base/observability/event-kinds.ts";
 import type { CurrentCluster } from "../../routing/calls/current-cluster.ts";
-import type { SlotSize } from "../../net/grpc/gate.ts";
 import type { ClusterEvent, EventsArgs, EventsReply, JournalEvent } from "../../net/wire/wire.ts";
 import { askMembers, type MemberAnswer } from "../ask-members.ts";
 import type { ServerIdentity } from "../../engine/storage/identity.ts";
@@ -38,8 +37,6 @@ const MAX_TIMELINE_EVENTS = 150;
 const MAX_EVENTS_IN_CLUSTER_STATUS = 50;
 /** How long a Timeline call waits for each member. It equals the timeout of a status request. */
 const TIMELINE_RPC_TIMEOUT_MS = 500;
-/** A reply holds the whole journal of each member. */
-const EVENTS_SLOT: SlotSize = { keptBytes: 1024 * 1024, chunkBytes: 0 };
 
 /** The journal and identity of the member that serves the call. */
 export interface LocalJournalSource {
@@ -84,11 +81,7 @@ export function journalService(
         ),
     );
   return {
-    Events: async (args, call) => {
-      // A call for one member comes from a peer that holds a slot. If it took one too, two members could wait for each other.
-      if (args.to === undefined) await call.memory.enterGate(EVENTS_SLOT);
-      return serve("Events", args, call);
-    },
+    Events: (args, call) => serve("Events", args, call),
     Timeline: (args, call) => serve("Timeline", args, call),
   };
 }

@@ -3,7 +3,6 @@ import { readChangesPage } from "../../engine/kv/history/changes-page.ts";
 import { convertBetweenRevisionAndTime } from "../../engine/kv/history/revision-time.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import type { SlotSize } from "../../net/grpc/gate.ts";
 import { runStepsOnQueue } from "../etcd/long-range.ts";
 import type { EtcdContext } from "../etcd/context.ts";
 import type { MethodDeclaration } from "../../net/declaration.ts";
@@ -12,9 +11,6 @@ import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
 /** A requested time may be this far in the future, because the client's clock may be ahead of this member's. */
 const MAX_CLOCK_SKEW_MS = 1000;
-
-/** A page has about 1 MiB of keys and values, in several thousand objects. */
-const PAGE_SLOT: SlotSize = { keptBytes: 2 * 1024 * 1024, chunkBytes: 1024 * 1024 };
 
 export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly ServedMethod[] {
   const { machine, authorizer } = context;
@@ -35,18 +31,12 @@ export function historyService(context: EtcdContext, timeOfDay?: () => number): 
 
 /**
  * Returns a unary method that answers by running `find` on the store. `find` runs in short steps, so that it does not
- * block the member. A method with large responses runs inside the gate.
+ * block the member.
  */
 export function serveStoreQuery<Query>(
   context: EtcdContext,
   rpc: MethodDeclaration<Query>,
   find: (query: Query, call: ServerCall) => Steps<object>,
 ): ServedMethod {
-  return serveUnary(context, rpc, async (query, call) => {
-    const run = (): Promise<object> => runStepsOnQueue(context.queue, call, find(query, call));
-    if (!rpc.mayHaveLargeResponse || call.memory.tryEnterGate(PAGE_SLOT)) return run();
-    await call.memory.enterGate(PAGE_SLOT);
-    // The query reads the state after the wait, so the caller's rights must hold for that state.
-    return context.access.catchUpAuthorizeAndRun(call, rpc.format.keys?.(query) ?? null, run);
-  });
+  return serveUnary(context, rpc, (query, call) => runStepsOnQueue(context.queue, call, find(query, call)));
 }

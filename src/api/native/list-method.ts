@@ -1,6 +1,7 @@
 /** Implements FrontEnd.List on a member. It reports failures in the reply message instead of the gRPC status. */
 import { isUtf8 } from "node:buffer";
 import type { ByteString } from "../../base/byte-string.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 import { formatKey, retryAfterRepair } from "../../engine/kv/damaged-values.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
@@ -21,8 +22,6 @@ import type { NativeKeyValueServiceContext } from "./key-value-service.ts";
 import { catchAsFrontendReply, withDeadlineLeavingTimeToReply } from "./native-write.ts";
 import { STANDBY_REFUSAL } from "./refusal.ts";
 
-/** A larger entry gets a page of its own. */
-const MAX_PAGE_BYTES = 1024 * 1024;
 /** The memory of an entry's objects, besides its key and value. */
 const ENTRY_OVERHEAD_BYTES = 256;
 
@@ -72,13 +71,15 @@ async function list(context: ListContext, request: ListArgs, call: ServerCall): 
   }
 }
 
+/** An entry that is larger than a page gets a page of its own. */
 function* planPage(store: StoreReader, query: ListQuery, revision: Revision): Steps<PagePlan> {
+  const { answerPageBytes } = memoryShares.get();
   const ids: VersionId[] = [];
   let bytes = 0;
   let hasMore = false;
   yield* store.visitKeysAt(query.range, revision, false, store.newWorkBudget(), (id) => {
     const entryBytes = store.numericField(id, "keyLength") + listedValueLength(store, query, id);
-    hasMore = ids.length === query.limit || (ids.length > 0 && bytes + entryBytes > MAX_PAGE_BYTES);
+    hasMore = ids.length === query.limit || (ids.length > 0 && bytes + entryBytes > answerPageBytes);
     if (hasMore) return false;
     ids.push(id);
     bytes += entryBytes;

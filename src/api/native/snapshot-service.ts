@@ -1,11 +1,11 @@
 /** Takes snapshots for clients, and reads their chunks. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
+import { memoryShares } from "../../base/process/memory-shares.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_LEGACY_OR_BACKUP_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
 import { requireUnsignedInteger, invalidArgumentError } from "../../base/received.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
-import type { SlotSize } from "../../net/grpc/gate.ts";
 import type { ReadSnapshotArgs, TakeSnapshotArgs } from "../../../proto/raft.ts";
 import type { SnapshotReply, WireSnapshotInfo } from "../../net/wire/wire.ts";
 import { NO_PERMISSIONS_REQUIRED, type Authorizer } from "../../auth/rights.ts";
@@ -13,9 +13,6 @@ import type { OpenSnapshotCache } from "./open-snapshots.ts";
 import { notLeaderRefusal, leaderIdUnlessSelf, refusalForRead } from "./refusal.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
 import { STANDBY_NOT_LOADED_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
-
-/** A chunk is held as it was read, and once more in its encoded response. */
-const CHUNK_SLOT: SlotSize = { keptBytes: 2 * MAX_LEGACY_OR_BACKUP_CHUNK_BYTES, chunkBytes: 0 };
 
 export interface SnapshotContext {
   readonly node: Node;
@@ -29,7 +26,7 @@ export function snapshotHandlers(
 ): Pick<Handlers<"KeyValueStore">, "TakeSnapshot" | "ReadSnapshot"> {
   return {
     TakeSnapshot: (args, call) => takeSnapshotForCaller(context, args, call),
-    ReadSnapshot: (args, call) => readSnapshotChunk(context.snapshots, args, call),
+    ReadSnapshot: (args) => readSnapshotChunk(context.snapshots, args),
   };
 }
 
@@ -54,9 +51,11 @@ export async function* streamSnapshotChunks(
   const info = snapshotInfoFromWire(opened);
   // The caller's token may expire during a long transfer, so only the rights are checked again.
   const caller = authorizer.check(call, NO_PERMISSIONS_REQUIRED);
-  await call.memory.enterGate(CHUNK_SLOT);
-  for (let offset = 0; offset < info.totalBytes; offset += MAX_LEGACY_OR_BACKUP_CHUNK_BYTES) {
-    const data = await snapshots.read(info, offset, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES);
+  const { answerChunkBytes } = memoryShares.get();
+  // A chunk is held as it was read, and once more in its encoded response.
+  call.memory.keepInsideGate(2 * answerChunkBytes);
+  for (let offset = 0; offset < info.totalBytes; offset += answerChunkBytes) {
+    const data = await snapshots.read(info, offset, answerChunkBytes);
     const refusal = authorizer.permissionErrorFor(caller, () => ["root"]);
     if (refusal !== null) throw refusal;
     yield { data };
@@ -67,14 +66,12 @@ export async function* streamSnapshotChunks(
 export async function readSnapshotChunk(
   snapshots: OpenSnapshotCache,
   args: ReadSnapshotArgs,
-  call: CallContext,
 ): Promise<{ readonly data: Uint8Array }> {
   const info = snapshotInfoFromWire(args);
   const offset = requireUnsignedInteger("offset", args.offset);
   if (offset > info.totalBytes) {
     throw invalidArgumentError(`offset is ${offset}, but the snapshot has ${info.totalBytes} bytes`);
   }
-  await call.memory.enterGate(CHUNK_SLOT);
   return { data: await snapshots.read(info, offset, MAX_LEGACY_OR_BACKUP_CHUNK_BYTES) };
 }
 

@@ -22,7 +22,6 @@ import { codecOfNativeMessage } from "../../net/wire/definition.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 import type { AuthContext } from "../etcd/auth/auth-service.ts";
-import { slotForLeaseList } from "../etcd/lease/list-size.ts";
 import { runStepsOnQueue } from "../etcd/long-range.ts";
 
 export interface StandbyCopyKeeper {
@@ -40,17 +39,12 @@ interface StandbyContext extends AuthContext {
   readonly nowEpochMs?: () => number;
 }
 
-/** Each lease is first encoded into a buffer of its own. */
-const BYTES_PER_COPIED_LEASE = 200;
-
 export function standbyService(context: StandbyContext): readonly ServedMethod[] {
   const { machine, access, queue, clusterId } = context;
   const reply = (): object => ({ clusterId, state: standbyState(machine, context.nowEpochMs?.() ?? 0) });
   return [
     serveUnary(context, RPC.Standby.ReadStandby, async ({ withLeases }, call) => {
       if (!withLeases) return reply();
-      const slot = slotForLeaseList(machine.store.leases.size, BYTES_PER_COPIED_LEASE);
-      if (slot !== null) await call.memory.enterGate(slot);
       return { ...reply(), leases: await runStepsOnQueue(queue, call, encodeAllLeases(machine.store)) };
     }),
     serveUnary(context, RPC.Standby.KeepCopy, async () => {

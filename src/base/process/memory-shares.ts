@@ -25,6 +25,9 @@ const MIN_BUDGET_BYTES = 16 * MIB;
 /** The estimated memory of an idle connection. */
 const CONNECTION_BYTES = 6 * 1024;
 
+const MIN_ANSWER_CHUNK_BYTES = 64 * 1024;
+const MAX_ANSWER_CHUNK_BYTES = 256 * 1024;
+
 const LIMIT_CHECK_INTERVAL_MS = 3000;
 
 export interface MemoryShares {
@@ -43,6 +46,10 @@ export interface MemoryShares {
   readonly queueBytes: number;
   /** Each cache of buffers. */
   readonly cacheBytes: number;
+  /** How much of a long answer is encoded at a time. A client that reads slowly holds that much. */
+  readonly answerChunkBytes: number;
+  /** The keys and values in one page of a list or of the history. A page is encoded whole. */
+  readonly answerPageBytes: number;
 }
 
 /** Returns the default limit of the key index. It is at most half, because a follower has two while it installs a snapshot. */
@@ -59,6 +66,7 @@ export function memoryBudgetWithin(limitBytes: number): number {
 export function sharesOfBudget(budgetBytes: number, limitBytes: number = Infinity): MemoryShares {
   const share = (divisor: number, maxBytes: number = Infinity): number =>
     Math.min(maxBytes, Math.floor(budgetBytes / divisor));
+  const answerChunkBytes = Math.max(MIN_ANSWER_CHUNK_BYTES, share(1024, MAX_ANSWER_CHUNK_BYTES));
   return {
     limitBytes,
     trafficBytes: share(2, 512 * MIB),
@@ -68,6 +76,8 @@ export function sharesOfBudget(budgetBytes: number, limitBytes: number = Infinit
     logWindowBytes: share(16, 4 * MIB),
     queueBytes: share(8, 64 * MIB),
     cacheBytes: share(16, 8 * MIB),
+    answerChunkBytes,
+    answerPageBytes: 4 * answerChunkBytes,
   };
 }
 

@@ -280,6 +280,11 @@ export class KvStateMachine {
     return this.#clusterInfo.version >= MIN_VERSION_FOR_CLIENT_SESSIONS;
   }
 
+  /** The number of remembered writes and sessions. A frozen view lists them all. */
+  get retryEntryCount(): number {
+    return this.#retryWindow.entryCount;
+  }
+
   /** The current state, not a copy. Do not keep the result, because applying an entry can replace the objects in it. */
   get state(): KvState {
     assert(this.#entryInProgress === null, "the whole state is read between two entries");

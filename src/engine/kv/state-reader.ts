@@ -13,6 +13,7 @@ type ReadableStateMachineProperty =
   | "isApplying"
   | "isDuplicate"
   | "mayHaveEvictedCall"
+  | "retryEntryCount"
   | "openFrozenViewWithHistory"
   | "openFrozenViewOfStore";
 

@@ -3,6 +3,7 @@
  * root page, which comes last. The trees are therefore laid out twice: first to count their pages, and then to fill
  * them.
  */
+import { memoryShares } from "../../base/process/memory-shares.ts";
 import { writeByteString, type ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { WorkBudget } from "../../engine/kv/steps.ts";
@@ -36,13 +37,11 @@ import {
 export type Buckets = Readonly<Record<ByteString, () => BoltEntryStream>>;
 
 export interface FileChunk {
-  /** At most CHUNK_BYTES of the file. The buffer is not reused, so the caller may keep it. */
+  /** At most `answerChunkBytes` of the file. The buffer is not reused, so the caller may keep it. */
   readonly bytes: Buffer;
   /** How many bytes of the file follow this chunk. */
   readonly remainingFileBytes: number;
 }
-
-const CHUNK_BYTES = 256 * 1024;
 
 /** The page id of the (empty) freelist. Without a freelist, bbolt would scan the whole file on opening it. */
 const FREELIST_PAGE_ID = 2;
@@ -102,8 +101,9 @@ function* layOutBuckets(buckets: Buckets, layout: TreeLayout): TreeNodeStream<vo
   yield* layout.layOutTree(roots);
 }
 
-/** Buffers pages, so that they are emitted in chunks of CHUNK_BYTES. */
+/** Buffers pages, so that they are emitted in chunks. */
 class PageBuffer {
+  readonly #chunkBytes = PAGE_BYTES * Math.floor(memoryShares.get().answerChunkBytes / PAGE_BYTES);
   #bytes = Buffer.alloc(0);
   #usedBytes = 0;
   #remainingFileBytes: number;
@@ -119,14 +119,14 @@ class PageBuffer {
   /** Returns an uninitialised buffer for the next `pages` pages. The caller must set every byte. */
   allocatePages(pages: number): Buffer {
     const length = pages * PAGE_BYTES;
-    if (this.#usedBytes === 0) this.#bytes = Buffer.allocUnsafeSlow(Math.max(CHUNK_BYTES, length));
+    if (this.#usedBytes === 0) this.#bytes = Buffer.allocUnsafeSlow(Math.max(this.#chunkBytes, length));
     this.#usedBytes += length;
     return this.#bytes.subarray(this.#usedBytes - length, this.#usedBytes);
   }
 
   *drainChunks(): Generator<FileChunk, void, void> {
-    for (let at = 0; at < this.#usedBytes; at += CHUNK_BYTES) {
-      const bytes = this.#bytes.subarray(at, Math.min(this.#usedBytes, at + CHUNK_BYTES));
+    for (let at = 0; at < this.#usedBytes; at += this.#chunkBytes) {
+      const bytes = this.#bytes.subarray(at, Math.min(this.#usedBytes, at + this.#chunkBytes));
       this.#remainingFileBytes -= bytes.length;
       yield { bytes, remainingFileBytes: this.#remainingFileBytes };
     }

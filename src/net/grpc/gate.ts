@@ -9,7 +9,8 @@
  *   parked       Slots that have lasted while others wait. Parking frees the lane, so that a slow client holds up neither
  *                other clients nor its own later calls, which it may want to read first.
  *
- * If no more slots can be parked and work keeps waiting, the calls whose clients do not read are ended.
+ * If no more slots can be parked and work keeps waiting, calls with slow clients are ended, as few as needed. A parked call
+ * gives way only if its client reads nothing, or to a much faster one. So slow clients cannot keep each other from finishing.
  */
 import { declarePendingWork } from "../../base/process/pending-work.ts";
 import { ClientMemoryQuota, MemorySemaphore, type MemoryReservation } from "./http2/memory-semaphore.ts";
@@ -22,8 +23,15 @@ const CHECK_INTERVAL_MS = 100;
 /** A slot that holds up only its own connection is parked after this many checks. Its client may be about to read. */
 const CHECKS_BEFORE_PARKING_FOR_OWN_CALLS = 6;
 
-/** A call is ended only if its client has read nothing of it for this many checks, and other work has waited as long. */
-const PATIENCE_CHECKS = 30;
+/** A call is ended only if it has waited this long for its client, and other work has waited as long for its memory. */
+export const SLOW_READER_PATIENCE_MS = 3000;
+const PATIENCE_CHECKS = SLOW_READER_PATIENCE_MS / CHECK_INTERVAL_MS;
+
+/** A parked call gives way to one whose client reads this many times as fast. */
+const SPEED_FACTOR_TO_DISPLACE = 4;
+
+/** How long `hasRecentlyStarved` stays true, so that it does not flap between two waiters. */
+const STARVATION_MEMORY_MS = 10_000;
 
 export interface GateLimits {
   /** The soft limit of the large lane. The small lane has half of it. */
@@ -47,6 +55,8 @@ export interface SlotStream {
   readonly unsentBytes: number;
   /** Whether data is queued that flow control or a full socket holds back. */
   readonly isBlockedByPeer: boolean;
+  /** Whether the rest of the answer is encoded, so that the work holds nothing but `unsentBytes`. */
+  readonly isAnswerEncoded?: boolean;
   abortUnread(): void;
 }
 
@@ -62,6 +72,7 @@ export class Gate {
   readonly grantedSlots = new Set<Slot>();
   #maxParkedBytes: number;
   #isCheckScheduled = false;
+  #lastStarvedAtMs = -Infinity;
 
   constructor({ laneBytes, perClientBytes, parkedBytes, isProcessShort = () => false }: GateLimits) {
     this.smallLane = new MemorySemaphore({ totalBytes: laneBytes / 2, perClientBytes, isProcessShort });
@@ -81,6 +92,11 @@ export class Gate {
     return this.waitingSlots.size;
   }
 
+  /** Whether work has lately waited for SLOW_READER_PATIENCE_MS or longer. */
+  get hasRecentlyStarved(): boolean {
+    return performance.now() - this.#lastStarvedAtMs < STARVATION_MEMORY_MS;
+  }
+
   scheduleCheck(): void {
     if (this.#isCheckScheduled || this.waitingSlots.size === 0) return;
     this.#isCheckScheduled = true;
@@ -96,12 +112,15 @@ export class Gate {
     const slots = [...this.grantedSlots];
     for (const slot of slots) slot.observeClient();
     const isStarving = this.waitingSlots.values().some((slot) => slot.isStarving);
-    const unread = isStarving ? slots.filter((slot) => slot.isParked && slot.isUnread) : [];
-    unread.sort((one, other) => other.unreadChecks - one.unreadChecks);
+    if (isStarving) this.#lastStarvedAtMs = performance.now();
+    const slow = isStarving ? slots.filter((slot) => slot.isParked && slot.isSlow) : [];
+    slow.sort((one, other) => one.speed - other.speed || other.unreadChecks - one.unreadChecks);
     for (const slot of slots) {
       if (!slot.shouldPark) continue;
-      if (isStarving) this.#abortUnreadCallsFor(slot, unread);
-      if (slot.isGranted && this.#missingBytesToPark(slot) <= 0) slot.park();
+      if (isStarving) this.#abortSlowCallsFor(slot, slow);
+      if (!slot.isGranted) continue;
+      if (this.#missingBytesToPark(slot) <= 0) slot.park();
+      else slot.countOnlyHeldBytesInLane();
     }
     // Nothing else wakes the waiters when a shortage of the whole process ends.
     this.smallLane.grantWaitingReservations();
@@ -112,13 +131,20 @@ export class Gate {
     return this.parkedBytes + slot.heldBytes - this.#maxParkedBytes;
   }
 
-  /** Ends as few calls as are needed to get `slot` out of its lane. `unread` are parked slots, the longest unread first. */
-  #abortUnreadCallsFor(slot: Slot, unread: Slot[]): void {
+  /** Ends as few calls as are needed to get `slot` out of its lane. `slow` are parked slots, the slowest first. */
+  #abortSlowCallsFor(slot: Slot, slow: Slot[]): void {
     let missingBytes = this.#missingBytesToPark(slot);
+    if (missingBytes <= 0) return;
+    const isInTheWay = slot.isSlow && this.waitingSlots.values().some((each) => each.isStarvedBy(slot));
     let count = 0;
-    for (; missingBytes > 0 && count < unread.length; count++) missingBytes -= unread[count]?.heldBytes ?? 0;
-    if (missingBytes <= 0) for (const each of unread.splice(0, count)) each.abort();
-    else if (slot.isUnread) slot.abort();
+    for (const each of slow) {
+      const givesWay = each.isUnread || (isInTheWay && SPEED_FACTOR_TO_DISPLACE * each.speed < slot.speed);
+      if (missingBytes <= 0 || !givesWay) break;
+      missingBytes -= each.heldBytes;
+      count += 1;
+    }
+    if (missingBytes <= 0) for (const each of slow.splice(0, count)) each.abort();
+    else if (slot.isUnread || isInTheWay) slot.abort();
   }
 }
 
@@ -170,6 +196,10 @@ export class Slot {
   #sinceCheck: number;
   #parkedBytes = 0;
   #seenFrameCount = -1;
+  /** Rises at each check that finds the call waiting for its client, and falls at every other check. */
+  #blockedChecks = 0;
+  /** A moving average of the frames that the client reads between two checks. */
+  #framesPerCheck = 0;
 
   constructor(
     client: GateClient,
@@ -240,12 +270,29 @@ export class Slot {
 
   /** The memory in use. No further chunk is encoded while the client does not read. Only Gate uses the members from here on. */
   get heldBytes(): number {
-    const { isBlockedByPeer, unsentBytes } = this.#stream;
+    const { isBlockedByPeer, isAnswerEncoded, unsentBytes } = this.#stream;
+    if (isAnswerEncoded === true) return Math.min(this.bytes, unsentBytes);
     return isBlockedByPeer ? Math.min(this.bytes, this.#size.keptBytes + unsentBytes) : this.bytes;
   }
 
   get isUnread(): boolean {
     return this.unreadChecks >= PATIENCE_CHECKS;
+  }
+
+  /** Whether the call has mostly waited for its client, for at least PATIENCE_CHECKS. */
+  get isSlow(): boolean {
+    return this.#blockedChecks >= PATIENCE_CHECKS;
+  }
+
+  get speed(): number {
+    return this.isUnread ? 0 : this.#framesPerCheck;
+  }
+
+  /** Whether this waiting slot starves in the lane of `other`. A client's own calls are no obstacle to it while it reads them. */
+  isStarvedBy(other: Slot): boolean {
+    if (this.isLarge !== other.isLarge || !this.isStarving) return false;
+    const { gate } = this.#client;
+    return this.#client === other.#client || !(this.isLarge ? gate.largeLane : gate.smallLane).hasRoom;
   }
 
   /**
@@ -271,10 +318,20 @@ export class Slot {
   observeClient(): void {
     const { sentDataFrameCount, isBlockedByPeer } = this.#stream;
     const hasRead = this.#seenFrameCount >= 0 && this.#seenFrameCount !== sentDataFrameCount;
+    const frames = hasRead ? sentDataFrameCount - this.#seenFrameCount : 0;
     this.#seenFrameCount = sentDataFrameCount;
+    this.#framesPerCheck += (frames - this.#framesPerCheck) / PATIENCE_CHECKS;
+    this.#blockedChecks = isBlockedByPeer
+      ? Math.min(2 * PATIENCE_CHECKS, this.#blockedChecks + 1)
+      : Math.max(0, this.#blockedChecks - 1);
     if (hasRead) this.#client.lastReadAtCheck = this.#client.gate.checkCount;
     this.unreadChecks = isBlockedByPeer && !hasRead ? this.unreadChecks + 1 : 0;
     if (this.isParked) this.#countAsParked(this.heldBytes);
+  }
+
+  /** Lets more slots into the lane while this one waits for its client, and cannot be parked. */
+  countOnlyHeldBytesInLane(): void {
+    this.#placeInLane.resize(this.heldBytes);
   }
 
   park(): void {

@@ -28,8 +28,8 @@ test("a new method with keys is decoded once, and its handler runs only with the
     keys: (key: string) => ({ operation: putOperationWithDefaults(key, "") }),
   };
   const { Lock } = declareService("v3lockpb.Lock", {
-    Lock: declareRpc("keys", format, null, []),
-    Unlock: declareRpc("keys", format, null, []),
+    Lock: declareRpc("keys", format, "none", null, []),
+    Unlock: declareRpc("keys", format, "none", null, []),
   });
   const server = new RpcServer();
   const method = serveUnary(

@@ -100,12 +100,3 @@ test("I2: a read of an unknown snapshot, or outside of it, is refused", async ()
   expect(read({ offset: -1 })).rejects.toMatchObject({ code: "invalidArgument" });
   expect(read({ checksum: "x" })).rejects.toMatchObject({ code: "invalidArgument" });
 });
-
-test("I3: a chunk is read only inside the gate", async () => {
-  const { handlers, take } = await service();
-  const snapshot = idOf(await take(0));
-  const memory = { enterGate: () => Promise.reject(new Error("cancelled at the gate")) };
-  await expect(handlers(0).ReadSnapshot({ ...snapshot, offset: 0 }, { ...CONTEXT, memory })).rejects.toThrow(
-    "cancelled at the gate",
-  );
-});

@@ -43,10 +43,48 @@ function passSeconds(seconds: number, eachSecond: () => void = () => {}): void {
 const granted = (calls: readonly Call[]): number => calls.filter(({ slot }) => slot.isGranted).length;
 const aborted = (calls: readonly Call[]): number => calls.filter(({ isAborted }) => isAborted).length;
 
-test("I3: time frees no slot, and clients that read slowly keep their calls", () => {
-  const calls = open(50);
-  passSeconds(60, () => calls.forEach((call) => (call.sentDataFrameCount += 1)));
-  expect([granted(calls), aborted(calls)]).toEqual([12, 0]);
+const readAll = (calls: readonly Call[], frames = 1): void =>
+  calls.forEach((call) => (call.sentDataFrameCount += frames));
+
+test("I3: time frees no slot, and clients that read slowly keep their calls while no other work waits", () => {
+  const calls = open(12);
+  passSeconds(60, () => readAll(calls));
+  expect([granted(calls), aborted(calls), gate.hasRecentlyStarved]).toEqual([12, 0, false]);
+});
+
+test("I4: if slow readers fill the gate, the newest give way, and the parked ones can finish", () => {
+  const calls = open(20);
+  const other = new Call();
+  other.isBlockedByPeer = false;
+  passSeconds(2, () => readAll(calls));
+  expect([other.slot.isGranted, aborted(calls)]).toEqual([false, 0]);
+  passSeconds(10, () => readAll(calls));
+  expect([other.slot.isGranted, gate.hasRecentlyStarved]).toEqual([true, true]);
+  passSeconds(60, () => readAll(calls));
+  expect([granted(calls.slice(0, 8)), aborted(calls), gate.hasRecentlyStarved]).toEqual([8, 9, false]);
+});
+
+test("I4: a parked call gives way to one whose client reads much faster", () => {
+  const slow = open(8);
+  const fast = open(4);
+  const other = new Call();
+  passSeconds(10, () => (readAll(slow), readAll(fast, 100)));
+  expect([other.slot.isGranted, aborted(slow), aborted(fast)]).toEqual([true, 1, 0]);
+});
+
+test("I4: slow readers lose no call for work that waits in the other lane", () => {
+  const calls = open(12);
+  passSeconds(1);
+  const busy = Array.from({ length: 20 }, () => new Call(undefined, 200_000));
+  for (const call of busy) call.isBlockedByPeer = false;
+  passSeconds(60, () => readAll(calls));
+  expect(aborted(calls)).toBe(0);
+});
+
+test("I4: a call whose answer is encoded holds only the unsent bytes", () => {
+  const calls = open(50).map((call) => Object.assign(call, { isAnswerEncoded: true, unsentBytes: 100_000 }));
+  passSeconds(60, () => readAll(calls));
+  expect([granted(calls), aborted(calls)]).toEqual([50, 0]);
 });
 
 test("I3: work that has nothing to send yet keeps its call", () => {

@@ -6,7 +6,6 @@ import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
-import type { SlotSize } from "../../../net/grpc/gate.ts";
 import { runStepsOnQueue } from "../long-range.ts";
 import type { CompactedRevisionHashes, RevisionHash } from "./compaction-hashes.ts";
 import type { EtcdContext } from "../context.ts";
@@ -34,19 +33,10 @@ export function hashService(
   ];
 }
 
-/** A hash holds a buffer for values. HashKV also sorts the keys that survived the last compaction. */
-const BUFFER_BYTES = 1024 * 1024;
-const SORT_BYTES_PER_KEY = 16;
-
-function slotForHash(sortedKeys: number): SlotSize {
-  return { keptBytes: BUFFER_BYTES + SORT_BYTES_PER_KEY * sortedKeys, chunkBytes: 0 };
-}
-
 function hashHandler(context: EtcdContext): Handler {
   return async (_, call) => {
     const { access, machine, headerEncoder } = context;
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
-    await call.memory.enterGate(slotForHash(0));
     const { revision } = machine;
     return headerEncoder.encodeResponse(revision, "HashResponse", {
       hash: await hashKeysAtRevision(context, revision, call, keyIndexHash),
@@ -63,7 +53,6 @@ function hashKvHandler(
     const { access, machine, headerEncoder } = context;
     const wanted = int64ToNearestNumber(request.revision);
     await access.prepareSerializableRead(call, NO_PERMISSIONS_REQUIRED);
-    await call.memory.enterGate(slotForHash(machine.store.count({ start: "", end: null })));
     const waitMs = call.header(NON_KEY_STATE_HASH_HEADER);
     if (waitMs !== null) {
       const untilMs = context.clock.nowMs() + Math.min(Number(waitMs), callTimeoutMs(0, MAX_ROUND_TRIP_MS));

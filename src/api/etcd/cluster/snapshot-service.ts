@@ -9,7 +9,7 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
 import { lengthPrefixOf } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { createStreamingMethod, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, STANDBY_NOT_LOADED_ERROR_TEXT } from "../../../net/wire/etcd-errors.ts";
 import { NON_BCRYPT_USERS_WARNING, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { UnencodedFrozenState } from "../../../engine/kv/state/kv-state.ts";
@@ -27,11 +27,9 @@ import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { ROUTING_RETRY_DELAY_MS } from "../../../routing/writes/write-routing.ts";
 import { toGrpcErrorIfDamagedValue, waitForValueRepair } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
-import { checkHasLeaderIfRequired } from "../leader-requirement.ts";
 import type { EtcdContext } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
-import type { ServedMethod } from "../../calls/pipeline.ts";
-import type { SlotSize } from "../../../net/grpc/gate.ts";
+import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 
 /** How long a snapshot waits for a leader: enough for an election. */
 const LEADER_WAIT_MS = 2000;
@@ -42,8 +40,8 @@ const IDLE_TIMEOUT_MS = 5 * 60_000;
 /** A shorter idle timeout, which applies when the store is nearly full and needs the space that the snapshot pins. */
 const LOW_SPACE_STREAM_IDLE_TIMEOUT_MS = 2000;
 
-/** The estimated memory of a snapshot that is being sent. */
-const SNAPSHOT_SLOT: SlotSize = { keptBytes: 2 * 1024 * 1024, chunkBytes: 0 };
+/** What a snapshot holds besides its current chunk: lists of keys, leases and remembered writes, and a page per tree level. */
+const KEPT_BYTES = { perKey: 4, perLease: 24, perRetryEntry: 8, fixed: 128 * 1024 };
 
 const SNAPSHOT_ABORTED_ERROR = new GrpcError(
   STATUS.unavailable,
@@ -66,19 +64,17 @@ export interface SnapshotContext extends Pick<
 }
 
 export function serveSnapshotRpc(context: SnapshotContext): ServedMethod {
-  const serve = (stream: ServerStream): Promise<void> =>
+  const serve = (_: unknown, stream: ServerStream): Promise<void> =>
     sendSnapshot(context, stream).catch((error: unknown) => {
       if (error instanceof DamagedValueError) throw toGrpcErrorIfDamagedValue(error);
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
-  return [RPC.Maintenance.Snapshot.path, createStreamingMethod(serve, context.queue)];
+  return serveStream(context, RPC.Maintenance.Snapshot, serve);
 }
 
 async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Promise<void> {
   const { authorizer, queue, log, clock } = context;
   const { call } = stream;
-  checkHasLeaderIfRequired(context, call);
-  await call.memory.enterGate(SNAPSHOT_SLOT);
   const isCurrent = await tryCatchUpWithLeader(context, stream);
   authorizer.check(call, NO_PERMISSIONS_REQUIRED);
   if (!isCurrent && mayBeBehind(context.node.status())) throw NO_LEADER_ERROR;
@@ -91,7 +87,12 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
     call.fail(SNAPSHOT_ABORTED_ERROR);
   });
   try {
-    const { revision } = state.store;
+    const { revision, keyCount, leases } = state.store;
+    const keptBytes =
+      KEPT_BYTES.fixed +
+      KEPT_BYTES.perKey * keyCount +
+      KEPT_BYTES.perLease * leases.length +
+      KEPT_BYTES.perRetryEntry * context.machine.retryEntryCount;
     context.audit.recordDownload("a snapshot", authorizer.authorOf(call));
     if (!isCurrent)
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
@@ -106,7 +107,11 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
       if (step.value instanceof DamagedValueError) {
         if (!(await waitForValueRepair(clock, call, step.value))) throw step.value;
         await context.node.maintenance.valueRepair.untilRepaired();
-      } else if (step.value !== null) await sendChunk(context, stream, step.value);
+      } else if (step.value !== null) {
+        // A chunk may be a part of a large value, all of which stays in memory.
+        call.memory.keepInsideGate(keptBytes + step.value.bytes.buffer.byteLength);
+        await sendChunk(context, stream, step.value);
+      }
       progressMs = clock.nowMs();
     }
   } finally {

@@ -27,7 +27,6 @@ import { rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { RenewalBatcher } from "./renewal-batcher.ts";
 import { runStepsOnQueue } from "../long-range.ts";
-import { slotForLeaseKeys, slotForLeaseList } from "./list-size.ts";
 import { KEYS_PER_CHUNK } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
@@ -117,13 +116,9 @@ function timeToLiveHandler({
     const { ID: id, keys: hasKeys } = request;
     const needs = (): Iterable<RequiredPermission> =>
       hasKeys ? permissionsNeededToRead(machine.store.leases.get(id)?.keys ?? []) : [];
-    // The slot also stands for the leader's work, which the gates of all members thus bound together.
-    const slot = hasKeys ? slotForLeaseKeys(machine.store.leases.get(id)?.keys ?? new Set()) : null;
-    if (slot !== null) await call.memory.enterGate(slot);
     // Encode the request again instead of forwarding the client's bytes, which could contain the lease id field twice.
     // The leader might then answer for a different lease than the one whose permissions this member checks.
     const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
-    call.memory.keepInsideGate(fields.length);
     return Buffer.concat([headerEncoder.encodeHeaderField(machine.revision), fields]);
   };
 }
@@ -140,9 +135,6 @@ function encodeLeaseKeys(keys: readonly ByteString[]): Buffer {
   return writer.toBuffer(0);
 }
 
-/** A lease stands in a list. Its encoded id has up to 13 bytes, and is copied twice. */
-const BYTES_PER_LISTED_ID = 48;
-
 /** Returns the LeaseLeases handler. As in etcd, it reads local state and needs no quorum. */
 function listLeasesHandler({ machine, headerEncoder, access, queue, authorizer }: EtcdContext): Handler {
   return async (_, call) => {
@@ -156,15 +148,11 @@ function listLeasesHandler({ machine, headerEncoder, access, queue, authorizer }
     await (authorizer.isAuthEnabled && machine.isApplying
       ? access.prepareLinearizableRead(call, needs)
       : access.prepareSerializableRead(call, needs));
-    const slot = slotForLeaseList(machine.store.leases.size, BYTES_PER_LISTED_ID);
-    if (slot !== null) await call.memory.enterGate(slot);
     const header = headerEncoder.encodeHeaderField(machine.revision);
     const steps = encodeItemsInSteps([...machine.store.leases.all()], (some) =>
       encodeFields("LeaseLeasesResponse", { leases: some.map(({ id }) => ({ ID: id })) }),
     );
-    const response = Buffer.concat([header, ...(await runStepsOnQueue(queue, call, steps))]);
-    call.memory.keepInsideGate(response.length);
-    return response;
+    return Buffer.concat([header, ...(await runStepsOnQueue(queue, call, steps))]);
   };
 }
 

@@ -1,4 +1,5 @@
 /** Lists the past changes in a key range, with their times and authors, one page at a time. */
+import { memoryShares } from "../../../base/process/memory-shares.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
 import { retryAfterRepair } from "../damaged-values.ts";
@@ -54,6 +55,7 @@ export function* readChangesPage(
   try {
     const pace = store.newWorkBudget();
     const limit = Math.min(query.limit || MAX_CHANGES_PER_PAGE, MAX_CHANGES_PER_PAGE);
+    const maxBytes = Math.min(ALGORITHM_THRESHOLDS.pageBytes, memoryShares.get().answerPageBytes);
     const isVisible = (key: string): boolean =>
       isInRange(key, query.range) &&
       (visibility.readableRanges?.some((range) => isInRange(key, range)) ?? true);
@@ -62,7 +64,7 @@ export function* readChangesPage(
     let [cursor, bytes, skipped, steps] = ["", 0, 0, 0];
     for (const id of candidates) {
       const isWanted = isVisible(store.keyOf(id));
-      const isFull = changes.length === limit || bytes >= ALGORITHM_THRESHOLDS.pageBytes;
+      const isFull = changes.length === limit || bytes >= maxBytes;
       if (
         (isWanted && isFull) ||
         skipped === ALGORITHM_THRESHOLDS.pageSkippedChanges ||

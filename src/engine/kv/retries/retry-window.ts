@@ -47,6 +47,11 @@ export class RetryWindow {
     this.sessions = new RetrySessions(capacity);
   }
 
+  /** The number of entries that `frozenCopy` lists. */
+  get entryCount(): number {
+    return this.#lastWriteByRequestId.size + this.sessions.entryCount;
+  }
+
   get maxRememberedRequests(): number {
     return this.#lastWriteByRequestId.capacity;
   }

@@ -63,6 +63,10 @@ export class RetrySessions {
     );
   }
 
+  get entryCount(): number {
+    return this.#calls.size + this.#sessions.size;
+  }
+
   /**
    * Returns whether a call is new or a duplicate. The caller must `remember` a new call. `hasClientSessions` is true if
    * the cluster version is at least MIN_VERSION_FOR_CLIENT_SESSIONS.

@@ -1,5 +1,5 @@
 import { declarePendingWork } from "../../../base/process/pending-work.ts";
-import { Gate, GateClient, type GateLimits } from "../gate.ts";
+import { Gate, GateClient, SLOW_READER_PATIENCE_MS, type GateLimits } from "../gate.ts";
 import { MemorySemaphore, ClientMemoryQuota, type SemaphoreSize } from "./memory-semaphore.ts";
 import type { MemoryGauge } from "../../../base/process/memory-gauge.ts";
 
@@ -25,6 +25,9 @@ const WAITING_CALL_BYTES = 4096;
 const MIN_WAITING_CALLS_PER_CONNECTION = 2;
 /** Connections with a fair share of this size need not hear that it has shrunk. */
 const AMPLE_SHARE_BYTES = 2 * MEBIBYTE;
+
+/** Beyond this part of the budget, the calls of heavy clients are refused. */
+const SHARE_AT_WHICH_CALLS_ARE_REFUSED = 3 / 4;
 
 const MEMORY_SPENT_REASON =
   "the server's memory for requests and answers is used up, and nothing was done: send fewer calls at once, or give it more memory";
@@ -71,7 +74,8 @@ function semaphoreSizesWithin(maxBytes: number): SemaphoreSizes {
  *
  *   1. The more connections there are, the less each may send ahead (receive-window.ts, stream-limit.ts).
  *   2. At three quarters of the budget, new calls are refused on connections that hold more than their fair share.
- *      That happens sooner while the whole process is short of memory (base/process/memory-gauge.ts).
+ *      That happens sooner while the whole process is short of memory (base/process/memory-gauge.ts). Connections
+ *      whose clients read nothing are then closed, after the same time as at the gate.
  *   3. Beyond the budget, the connections that use the most memory are closed.
  */
 export class MemoryBudget {
@@ -95,7 +99,7 @@ export class MemoryBudget {
   /** The limit on the memory of open streams and watches. It is apart from `maxBytes`, so that they cannot crowd out calls. */
   maxOpenStreamBytes: number;
   openStreamBytes = 0;
-  readonly stalledClientTimeoutMs: number;
+  readonly blockedUploadTimeoutMs: number;
   readonly gauge: MemoryGauge | null;
   readonly #accounts = new Set<MemoryAccount>();
   #totalChargedBytes = 0;
@@ -105,12 +109,12 @@ export class MemoryBudget {
   #isStallCheckScheduled = false;
 
   /**
-   * `maxBytes` limits the memory of all connections together. Under memory pressure, a client that reads none of its
-   * responses for `stallMs` is disconnected.
+   * `maxBytes` limits the memory of all connections together. Requests that block each other on a connection are
+   * refused after `blockedUploadTimeoutMs` (stall-watch.ts).
    */
   constructor(
     maxBytes: number,
-    stallMs = 10_000,
+    blockedUploadTimeoutMs = 2000,
     maxOpenStreamBytes = Infinity,
     gauge: MemoryGauge | null = null,
   ) {
@@ -122,7 +126,7 @@ export class MemoryBudget {
     const timeouts = { reservationTimeoutMs: GRANTED_RESERVATION_TIMEOUT_MS, isMemoryShort, isProcessShort };
     this.maxOpenStreamBytes = maxOpenStreamBytes;
     this.maxBytes = maxBytes;
-    this.stalledClientTimeoutMs = stallMs;
+    this.blockedUploadTimeoutMs = blockedUploadTimeoutMs;
     this.httpBodyMemory = new MemorySemaphore({ ...sizes.httpBodies, ...timeouts });
     this.requestMemory = new MemorySemaphore({ ...sizes.requests, ...timeouts });
     this.handlerMemorySemaphore = new MemorySemaphore({
@@ -164,6 +168,11 @@ export class MemoryBudget {
     return level === "short" ? 1 / 2 : 1 / 8;
   }
 
+  /** Whether more than `maxShare` of the usable budget is in use. */
+  isSpent(maxShare: number = SHARE_AT_WHICH_CALLS_ARE_REFUSED): boolean {
+    return this.#totalChargedBytes > maxShare * this.usableFraction * this.maxBytes;
+  }
+
   /** What each connection may hold without a reservation. All such shares together are a quarter of the budget. */
   get fairShareBytes(): number {
     return this.maxBytes / 4 / Math.max(1, this.#accounts.size);
@@ -197,7 +206,7 @@ export class MemoryBudget {
   charge(bytes: number): void {
     this.#totalChargedBytes += bytes;
     if (bytes > 0) this.gauge?.recordAllocation(bytes);
-    if (this.#isUnderPressure) this.#scheduleLimitEnforcement();
+    if (this.isSpent()) this.#scheduleLimitEnforcement();
   }
 
   #scheduleLimitEnforcement(): void {
@@ -230,28 +239,30 @@ export class MemoryBudget {
     this.#announcedAccountCount = Math.max(1, Math.min(this.#announcedAccountCount, this.#accounts.size));
   }
 
-  get #isUnderPressure(): boolean {
-    return 4 * this.#totalChargedBytes > this.maxBytes;
-  }
-
   /**
-   * While memory is short, closes a connection if it has a large backlog of responses and its client reads nothing for
-   * `stalledClientTimeoutMs`.
+   * Applies the gate's rule for slow readers to answers that have no slot. While calls are refused for lack of memory, it
+   * closes connections that have a large backlog of responses, and whose clients have read nothing meanwhile.
    */
   #watchForStalls(): void {
     if (this.#isStallCheckScheduled) return;
     this.#isStallCheckScheduled = true;
     for (const account of this.#accounts) account.hasPeerReadDataSinceStallCheck = false;
-    const unread = [...this.#accounts].filter(({ unsentBytes }) => unsentBytes >= this.maxBytes / 1024);
+    const unread = [...this.#accounts].filter(
+      ({ unsentBytes, isHighPriorityConnection }) =>
+        unsentBytes >= this.maxBytes / 1024 && !isHighPriorityConnection,
+    );
     setTimeout(() => {
       const stalled = unread.filter(
         ({ hasPeerReadDataSinceStallCheck, unsentBytes }) =>
           !hasPeerReadDataSinceStallCheck && unsentBytes > 0,
       );
-      this.#closeLargestConnections(stalled, this.maxBytes / 4, "the client does not read its answers");
+      // Half leaves room for the calls that were refused.
+      const goalBytes = (this.usableFraction * this.maxBytes) / 2;
+      if (this.isSpent())
+        this.#closeLargestConnections(stalled, goalBytes, "the client does not read its answers");
       this.#isStallCheckScheduled = false;
-      if (this.#isUnderPressure) this.#watchForStalls();
-    }, this.stalledClientTimeoutMs).unref();
+      if (this.isSpent()) this.#watchForStalls();
+    }, SLOW_READER_PATIENCE_MS).unref();
   }
 
   /** Closes the connections of `accounts`, largest first, until the total memory in use is at most `maxBytes`. */
@@ -331,10 +342,8 @@ export class MemoryAccount {
   }
 
   /** Returns why this connection's new calls are refused, or null. `maxShare` is the part of the budget that may be in use. */
-  reasonToRefuseCalls(maxShare: number = 3 / 4): string | null {
-    const { totalChargedBytes, maxBytes, usableFraction } = this.budget;
-    const isSpent = totalChargedBytes > maxShare * usableFraction * maxBytes;
-    if (!isSpent || this.isHighPriorityConnection) return null;
+  reasonToRefuseCalls(maxShare?: number): string | null {
+    if (!this.budget.isSpent(maxShare) || this.isHighPriorityConnection) return null;
     if (this.#chargedBytes <= Math.max(WAITING_CALL_BYTES, this.fairShareBytes)) return null;
     return MEMORY_SPENT_REASON;
   }

@@ -145,7 +145,7 @@ export class UploadDeadlockBreaker {
 
   #handleStall(silence: SuspectedUploadStall): void {
     const { reservedBytes, semaphore } = this.#clientQuota;
-    const { maxBytes, stalledClientTimeoutMs } = this.#memory.budget;
+    const { maxBytes, blockedUploadTimeoutMs } = this.#memory.budget;
     this.#bytesReservableWithoutWaiting = Math.min(
       2 * reservedBytes,
       MAX_BUDGET_SHARE_PER_CONNECTION * maxBytes,
@@ -161,7 +161,7 @@ export class UploadDeadlockBreaker {
       silence.bytesExemptFromLimitAtLastCheck = semaphore.bytesExemptFromTotalLimit;
       silence.exemptBytesUnchangedSinceMs = performance.now();
     }
-    if (performance.now() - silence.exemptBytesUnchangedSinceMs < stalledClientTimeoutMs / 5) return;
+    if (performance.now() - silence.exemptBytesUnchangedSinceMs < blockedUploadTimeoutMs) return;
     this.#suspectedStall = null;
     // Refuse the requests that wait for memory, so that the peer can send the requests queued behind them. That is
     // unnecessary if no request is partly received any more, because the client has cancelled the stuck ones.

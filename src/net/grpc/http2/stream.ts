@@ -240,6 +240,16 @@ export class Stream implements SlotStream {
     return this.sendQueue.length > 0 && (this.sendWindowBytes <= 0 || this.#owner.outbox.isBlockedByPeer);
   }
 
+  get isAnswerEncoded(): boolean {
+    return (
+      this.sendQueue.at(-1)?.kind === "trailers" &&
+      this.sendQueue.every(
+        (each) =>
+          each.kind === "trailers" || (each.produceNextChunk === null && typeof each.content !== "function"),
+      )
+    );
+  }
+
   abortUnread(): void {
     if (!this.isClosed) this.listener?.abortUnread?.();
   }

@@ -141,6 +141,13 @@ export class CallMemory {
     this.#stream.memory.budget.gauge?.recordAllocation(size.keptBytes);
   }
 
+  /** Runs `work` once the call has a slot of this size, and synchronously if it need not wait. Rejects like `enterGate`. */
+  runInsideGate<R>(size: SlotSize, work: (hasWaited: boolean) => Promise<R>): Promise<R> {
+    if (!this.tryEnterGate(size)) return this.enterGate(size).then(() => work(true));
+    this.#stream.memory.budget.gauge?.recordAllocation(size.keptBytes);
+    return work(false);
+  }
+
   /** Moves a call that waits at the gate out of the memory for running handlers, which small calls need too. */
   #makeWayForSmallCalls(): void {
     const { handlerMemorySemaphore, maxBytes } = this.#stream.memory.budget;

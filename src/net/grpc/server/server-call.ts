@@ -486,7 +486,7 @@ export class ServerCall implements StreamListener {
 
 const UNREAD_ERROR = new GrpcError(
   STATUS.unavailable,
-  "the client did not read this answer, and other calls needed its memory: read every open stream, or give the server more memory",
+  "the client read this answer too slowly, and other calls needed its memory: read every open stream, or give the server more memory",
 );
 
 /** A scratch buffer for the length prefix, shared by all calls of `reply`. */

@@ -228,7 +228,7 @@ longTest("answers that are not read are bounded, whatever windows the client ope
         each.end();
       }),
     },
-    { memoryBudget: new MemoryBudget(32 * MEBIBYTE, 200) },
+    { memoryBudget: new MemoryBudget(32 * MEBIBYTE) },
   );
   let mostHeldBytes = 0;
   const watch = setInterval(() => (mostHeldBytes = Math.max(mostHeldBytes, server.chargedMemoryBytes)), 1);

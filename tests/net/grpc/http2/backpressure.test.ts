@@ -189,23 +189,26 @@ test("a long answer is released when its call is reset, its connection is lost, 
   expect(released).toBe(3);
 });
 
-test("a client that never reads is closed when memory is short, and that is reported", async () => {
-  const reasons: string[] = [];
-  const eager = createUnaryMethod((_, each) => {
-    each.send(frameMessage(Buffer.alloc(2 * MEBIBYTE)));
-    each.end();
-  });
-  const onDropped = (address: string, reason: string): void => void reasons.push(`${address}: ${reason}`);
-  const { port } = await startServer(
-    { [METHOD]: eager },
-    { memoryBudget: new MemoryBudget(4 * MEBIBYTE, 20), onConnectionDropped: onDropped },
-  );
-  const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
-  peer.call(1, METHOD);
-  peer.flush();
-  await waitFor("the connection is closed", () => peer.isClosed);
-  expect(reasons).toEqual([expect.stringMatching(/^127.0.0.1: .* the client does not read its answers/)]);
-});
+longTest(
+  "a client that never reads is closed when other calls would be refused, and that is reported",
+  async () => {
+    const reasons: string[] = [];
+    const eager = createUnaryMethod((_, each) => {
+      each.send(frameMessage(Buffer.alloc(3.5 * MEBIBYTE)));
+      each.end();
+    });
+    const onDropped = (address: string, reason: string): void => void reasons.push(`${address}: ${reason}`);
+    const { port } = await startServer(
+      { [METHOD]: eager },
+      { memoryBudget: new MemoryBudget(4 * MEBIBYTE), onConnectionDropped: onDropped },
+    );
+    const peer = rawClient(port, [[SETTING_ID.initialWindowBytes, 0]]);
+    peer.call(1, METHOD);
+    peer.flush();
+    await waitFor("the connection is closed", () => peer.isClosed);
+    expect(reasons).toEqual([expect.stringMatching(/^127.0.0.1: .* the client does not read its answers/)]);
+  },
+);
 
 test("a peer sends a batch of entries without waiting for a window", async () => {
   const { port } = await startServer({}, { isHighPriorityMethod: (path) => path === ECHO });

@@ -71,7 +71,7 @@ longTest(
   "connections whose requests do not fit into memory together finish one after the other",
   async () => {
     const { port } = await startServer(METHODS, {
-      memoryBudget: new MemoryBudget(32 * MEBIBYTE, 100_000),
+      memoryBudget: new MemoryBudget(32 * MEBIBYTE, 20_000),
     });
     const statuses = await Promise.all([1, 2, 3, 4].map(() => sendInTurns(port, 10)));
     expect(new Set(statuses.flat())).toEqual(new Set([STATUS.ok]));
@@ -80,7 +80,7 @@ longTest(
 
 longTest("of more requests than fit into memory, the last are refused and the first arrive", async () => {
   const { port } = await startServer(METHODS, {
-    memoryBudget: new MemoryBudget(16 * MEBIBYTE, 100),
+    memoryBudget: new MemoryBudget(16 * MEBIBYTE, 20),
   });
   const statuses = await sendInTurns(port, 20);
   expect(statuses).toEqual(statuses.toSorted((one, other) => one - other));

@@ -66,7 +66,11 @@ test("I3: a cancelled call keeps its slot until its work has stopped", async () 
 longTest(
   "I4: a client that does not read loses its call when another waits, and keeps its connection",
   async () => {
-    const { memoryBudget, gate, port } = await serverWith((each) => each.reply(Buffer.alloc(MIB)));
+    const { memoryBudget, gate, port } = await serverWith((each) => {
+      // An answer in chunks keeps the whole slot, which is too large to be parked.
+      each.sendChunked({ byteLength: MIB, chunks: [Buffer.alloc(MIB)] });
+      each.end();
+    });
     const peer = rawClient(port);
     peer.call(1, LARGE);
     peer.flush();
