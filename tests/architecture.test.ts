@@ -67,6 +67,7 @@ const TIME_OR_CHANCE =
 const EDGES: Readonly<Record<string, string>> = {
   "server/system.ts": "the clock, timers and random numbers of a real server",
   "engine/storage/fs/os-file-system.ts": "real files",
+  "engine/storage/fs/os-page-cache.ts": "the page cache of real files",
   "engine/storage/fs/direct-writer.ts": "direct writes to real files",
   "net/": "deadlines of calls, sockets",
   "client/core/budget.ts": "deadlines of calls over grpc-js",

@@ -11,6 +11,7 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
 import { restoreStamps, encodeStampStateFields } from "../engine/kv/state/sections.ts";
+import type { UnreadStampBlock } from "../engine/kv/store/frozen-store.ts";
 import type { Stamps } from "../engine/kv/store/stamps.ts";
 import { sectionsWithEmptyStore, type UnencodedFrozenState } from "../engine/kv/state/kv-state.ts";
 import {
@@ -38,7 +39,7 @@ const STAMP_BLOCK_KEY_PREFIX = "stamps-";
 export function* raftkvBucketEntries(
   header: SnapshotHeader,
   state: UnencodedFrozenState,
-  stampBlocks: Iterable<Buffer>,
+  stampBlocks: Iterable<UnreadStampBlock>,
 ): Generator<BoltEntryToWrite | null, void, void> {
   let [count, checksum] = [0, 0];
   const lineEntry = (line: Buffer): BoltEntryToWrite => {
@@ -52,8 +53,12 @@ export function* raftkvBucketEntries(
   if (state.store.stamps.clusterTimeMs === 0) return;
   yield boltEntryOf(STAMPS_KEY, Buffer.from(JSON.stringify(encodeStampStateFields(state.store.stamps))));
   let number = 0;
-  for (const block of stampBlocks)
-    yield boltEntryOf(STAMP_BLOCK_KEY_PREFIX + `${number++}`.padStart(8, "0"), block);
+  for (const { byteLength, read } of stampBlocks)
+    yield {
+      ...boltEntryOf(STAMP_BLOCK_KEY_PREFIX + `${number++}`.padStart(8, "0"), Buffer.alloc(0)),
+      valueByteLength: byteLength,
+      writeValue: (target, at) => target.set(read(), at),
+    };
 }
 
 /** Restores the times and authors of revisions from the bucket. Throws RaftKvError if they are corrupt. */

@@ -17,6 +17,7 @@ import type { UnencodedFrozenState } from "../engine/kv/state/kv-state.ts";
 import { sortedInSteps } from "../engine/kv/sorting.ts";
 import { WorkBudget, type Steps } from "../engine/kv/steps.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
+import type { ColdValueError } from "../engine/kv/cold-values.ts";
 import type { LogPosition } from "../engine/raft/snapshot-position.ts";
 import type { SnapshotHeader } from "../engine/storage/snapshot/snapshot-file.ts";
 import { streamBboltFile, boltEntryOf, type Buckets, type FileChunk } from "./bbolt/bulk-writer.ts";
@@ -31,7 +32,7 @@ const ENTRIES_PER_YIELD = 1024;
 /**
  * Yields the chunks of an etcd snapshot file, and then one more chunk with the file's SHA-256.
  * `FileChunk.remainingFileBytes` does not count that last chunk. A yielded null lets the caller return to the event
- * loop.
+ * loop, or fetch the value that `onColdValue` has just got.
  *
  * `state.store` must be a frozen view that includes the history. Throws RaftKvError if a value is damaged.
  */
@@ -39,12 +40,13 @@ export function* streamEtcdSnapshot(
   header: SnapshotHeader,
   state: UnencodedFrozenState,
   nowMs?: () => number,
+  onColdValue?: (value: ColdValueError) => void,
 ): Generator<FileChunk | null, void, void> {
   const preparing = buildEtcdBuckets(header, state);
   let step = preparing.next();
   for (; step.done !== true; step = preparing.next()) yield null;
   const hash = createHash("sha256");
-  for (const chunk of streamBboltFile(step.value, ENTRIES_PER_YIELD, nowMs)) {
+  for (const chunk of streamBboltFile(step.value, ENTRIES_PER_YIELD, nowMs, onColdValue)) {
     if (chunk !== null) hash.update(chunk.bytes);
     yield chunk;
   }

@@ -1,6 +1,7 @@
 /** Runs large reads in short steps, so that they do not block the event loop. */
 import { DamagedValueError } from "../../engine/kv/damaged-values.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
+import { ColdValueError } from "../../engine/kv/cold-values.ts";
 import type { ExpiringRevisionPin } from "../../engine/watch/client-pin.ts";
 import type { ChunkedMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -16,12 +17,13 @@ export async function runPinnedSteps<R>(
   steps: Steps<R>,
   pin: ExpiringRevisionPin | null = null,
 ): Promise<R> {
-  const next = (): IteratorResult<DamagedValueError | void, R> => runNextStep(call, steps, pin);
+  const next = (): IteratorResult<unknown, R> => runNextStep(call, steps, pin);
   for (;;) {
     const step = queue.canRunNow ? next() : await queue.run(next, call.connection);
     if (step.done === true) return step.value;
     if (step.value instanceof DamagedValueError)
       await waitForValueRepairOrAbortSteps(queue, call, steps, step.value);
+    else if (step.value instanceof ColdValueError) await waitForColdValue(call, step.value);
     else call.record.timesYieldedToOtherCalls += 1;
   }
 }
@@ -43,9 +45,17 @@ export async function runStepsOnQueue<R>(
   while (step.done !== true) {
     if (step.value instanceof DamagedValueError)
       await waitForValueRepairOrAbortSteps(queue, call, steps, step.value);
+    else if (step.value instanceof ColdValueError) await waitForColdValue(call, step.value);
     step = await queue.run(next, call?.connection);
   }
   return step.value;
+}
+
+export function waitForColdValue(
+  call: Pick<ServerCall, "isOver"> | null,
+  value: ColdValueError,
+): Promise<void> {
+  return new Promise((resolve) => value.startFetch(() => call?.isOver !== true, resolve));
 }
 
 type CallWithOptionalDeadline = Partial<Pick<ServerCall, "remainingMs">>;

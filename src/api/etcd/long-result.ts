@@ -16,6 +16,12 @@ import {
   writeKeyValueField,
 } from "../../engine/kv/txn/result-codec.ts";
 import type { Steps, WorkBudget } from "../../engine/kv/steps.ts";
+import {
+  ColdValueError,
+  NonBlockingReads,
+  readWithoutBlocking,
+  VALUES_TO_FETCH_AHEAD,
+} from "../../engine/kv/cold-values.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
 import { REQUEST_OP_FIELDS } from "../../engine/kv/txn/transaction-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
@@ -27,6 +33,7 @@ import {
   RESPONSE_HEADER_FIELDS,
   TXN_RESPONSE_FIELDS,
 } from "../../engine/kv/txn/etcd-fields.ts";
+import { PendingChunk } from "../../net/grpc/pending-chunk.ts";
 import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../net/grpc/server/server-call.ts";
 import { borrowBuffer, handOverAsChunk } from "../../net/grpc/spare-buffers.ts";
 import { EMPTY_CHUNK_WHILE_REPAIRING, emptyChunkIfRepairingElseThrow } from "./damaged-value.ts";
@@ -40,7 +47,7 @@ export const MIN_CHUNK_BYTES_TO_SEND_ALONE = 8192;
 /** Responses up to this size are encoded at once, because that is cheaper than waiting for flow control. */
 export const MAX_EAGER_ENCODE_BYTES = 8192;
 
-/** Up to this many values are read without yielding, however slow the disk is. */
+/** Up to this many values are encoded in one step, unless one of them is cold. */
 const MAX_KEYS_WITHOUT_YIELD = 16;
 
 /** The number of key versions whose encoded size is computed before yielding to other work. */
@@ -63,7 +70,7 @@ export function* buildResponseInSteps(
     count <= MAX_KEYS_WITHOUT_YIELD &&
     encodedResultSize(result, MAX_EAGER_ENCODE_BYTES) <= MAX_EAGER_ENCODE_BYTES
   )
-    return yield* retryAfterRepair(encoded);
+    return yield* readWithoutBlocking(encoded);
   const lists = keyVersionListsIn(result);
   for (const list of lists) yield* list.materialize();
   const body = yield* resultToChunkedMessage(result, pace);
@@ -74,8 +81,9 @@ export function* buildResponseInSteps(
   if (body.byteLength > MAX_EAGER_ENCODE_BYTES) return { byteLength, chunks: coalesceChunks(chunks) };
   const parts: Uint8Array[] = [];
   for (const chunk of chunks) {
-    if (chunk === EMPTY_CHUNK_WHILE_REPAIRING) return yield* retryAfterRepair(encoded);
+    if (chunk === EMPTY_CHUNK_WHILE_REPAIRING) return yield* readWithoutBlocking(encoded);
     if (chunk === CHUNK_NOT_READY_YET) yield;
+    else if (chunk instanceof PendingChunk && chunk.source instanceof ColdValueError) yield chunk.source;
     else parts.push(chunk);
   }
   return Buffer.concat(parts);
@@ -185,7 +193,12 @@ function* versionsToChunkedMessage(
   }
   const write: ItemEncoder = (out, at) =>
     writeKeyValueField(out, field, versions.keyVersionViewAt(at), versions.includedFields);
-  return { byteLength, chunks: encodeChunks(chunks, write, versions.includedFields === "all" ? pace : null) };
+  // A chunk is encoded backwards.
+  const fetchAhead = (at: number): void => versions.fetchValuesAhead(at - VALUES_TO_FETCH_AHEAD, at);
+  return {
+    byteLength,
+    chunks: encodeChunks(chunks, write, versions.includedFields === "all" ? pace : null, fetchAhead),
+  };
 }
 
 /** Encodes the item at `position`: a key-value pair of a range, or the result of one operation of a transaction. */
@@ -211,13 +224,15 @@ function nextChunkBounds(versions: VersionList, start: number): ChunkBounds {
 /**
  * Encodes a list in chunks. The buffer of a large chunk is reused once the chunk is sent. Allocating new buffers would
  * cost a busy server a tenth of its time. `pace` decides when to yield to other work, and is null if the response omits
- * the keys' values.
+ * the keys' values. `fetchAhead` gets the position of a cold value.
  */
 function* encodeChunks(
   chunks: readonly ChunkBounds[],
   write: ItemEncoder,
   pace: WorkBudget | null,
+  fetchAhead?: (position: number) => void,
 ): Generator<Uint8Array> {
+  const reads = new NonBlockingReads();
   const out = new MessageWriter(0);
   for (const { startIndex, endIndex, bytes } of chunks) {
     const isReused = bytes >= MIN_CHUNK_BYTES_TO_SEND_ALONE;
@@ -226,11 +241,15 @@ function* encodeChunks(
     for (let left = endIndex; left > startIndex;) {
       const before = out.byteLength;
       try {
-        write(out, left - 1);
+        reads.run(write, out, left - 1);
         left -= 1;
       } catch (error) {
         out.truncateTo(before);
-        yield emptyChunkIfRepairingElseThrow(error);
+        if (error instanceof ColdValueError && fetchAhead !== undefined)
+          error.withFetchAhead(fetchAhead.bind(null, left - 1));
+        yield error instanceof ColdValueError
+          ? new PendingChunk(error)
+          : emptyChunkIfRepairingElseThrow(error);
       }
       if (pace?.shouldYield() === true) yield CHUNK_NOT_READY_YET;
     }
@@ -245,13 +264,20 @@ function concatMessages(parts: readonly ChunkedMessage[]): ChunkedMessage {
   return { byteLength: parts.reduce((sum, { byteLength }) => sum + byteLength, 0), chunks: chunks() };
 }
 
+/** Returns whether a chunk has no data, and only asks the sender to wait. */
+export function isPause(chunk: Uint8Array): boolean {
+  return (
+    chunk === CHUNK_NOT_READY_YET || chunk === EMPTY_CHUNK_WHILE_REPAIRING || chunk instanceof PendingChunk
+  );
+}
+
 /** Merges small chunks, so that each does not become its own HTTP/2 frame. */
 function* coalesceChunks(chunks: Iterable<Uint8Array>): Generator<Uint8Array> {
   const { answerChunkBytes } = memoryShares.get();
   const small: Uint8Array[] = [];
   let bytes = 0;
   for (const chunk of chunks) {
-    if (chunk === CHUNK_NOT_READY_YET || chunk === EMPTY_CHUNK_WHILE_REPAIRING) {
+    if (isPause(chunk)) {
       yield chunk;
       continue;
     }

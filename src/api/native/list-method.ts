@@ -2,10 +2,11 @@
 import { isUtf8 } from "node:buffer";
 import type { ByteString } from "../../base/byte-string.ts";
 import { memoryShares } from "../../base/process/memory-shares.ts";
-import { formatKey, retryAfterRepair } from "../../engine/kv/damaged-values.ts";
+import { formatKey } from "../../engine/kv/damaged-values.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../../engine/kv/steps.ts";
+import { readWithoutBlocking, VALUES_TO_FETCH_AHEAD } from "../../engine/kv/cold-values.ts";
 import type { StoreReader, VersionId } from "../../engine/kv/store/store-reader.ts";
 import { ExpiringRevisionPin } from "../../engine/watch/client-pin.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -92,13 +93,17 @@ function* readPage(store: StoreReader, query: ListQuery, plan: PagePlan): Steps<
   const pace = store.newWorkBudget();
   const entries: ListEntry[] = [];
   let lastKey: ByteString = "";
+  const fetchAhead = (): void => {
+    const next = entries.length + 1;
+    for (const id of plan.ids.slice(next, next + VALUES_TO_FETCH_AHEAD)) store.fetchValueAhead(id);
+  };
   for (const id of plan.ids) {
     const key = store.keyOf(id);
     const entry = {
       key: Buffer.from(key, "latin1"),
       value: Buffer.allocUnsafe(listedValueLength(store, query, id)),
     };
-    if (!query.keysOnly) yield* retryAfterRepair(() => store.readValue(id, entry.value));
+    if (!query.keysOnly) yield* readWithoutBlocking(() => store.readValue(id, entry.value), fetchAhead);
     // Most clients cannot decode a message with a string that is not UTF-8.
     if (!isUtf8(entry.key) || !isUtf8(entry.value)) {
       if (entries.length === 0)

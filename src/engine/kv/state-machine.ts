@@ -34,6 +34,7 @@ import type { Steps } from "./steps.ts";
 import { DamagedValueError } from "./damaged-values.ts";
 import { FrozenStore } from "./store/frozen-store.ts";
 import type { PinEvictionHandler } from "./store/pins.ts";
+import { ColdValueError } from "./cold-values.ts";
 import { readValueAsString } from "./store/stored-version.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_STORE_TUNING, type StoreTuning } from "./store/tuning.ts";
@@ -219,8 +220,10 @@ export class KvStateMachine {
   /** Continues to apply the entry that `beginApply` has left unfinished. Returns null if it is still unfinished. */
   resumeApply(): ApplyResult | null {
     const { command, steps } = requireDefined(this.#entryInProgress, "an entry was begun");
-    const step = steps.next();
-    this.#damagedValueBlockingApply = step.done === true ? null : (step.value ?? null);
+    let step = steps.next();
+    // Applying reads a cold value at once, because a fetch would queue behind those of listings.
+    while (step.value instanceof ColdValueError) step = steps.next();
+    this.#damagedValueBlockingApply = step.value instanceof DamagedValueError ? step.value : null;
     if (step.done !== true) return null;
     const outcome = step.value;
     const result = outcome.kind === "refused" ? outcome : this.#encodeResultAndCommitToStore(outcome.result);

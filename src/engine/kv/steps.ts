@@ -1,10 +1,12 @@
 import type { DamagedValueError } from "./damaged-values.ts";
+import type { ColdValueError } from "./cold-values.ts";
 
 /**
  * A long computation as a generator, so that the caller can do other work between its steps. The caller must run it to
  * the end or call `return`. A step that yields a DamagedValueError is blocked until that value's `onceRepairStateChanges` fires.
+ * After a step that yields a ColdValueError, the caller should wait for its `startFetch`. Otherwise the next step blocks.
  */
-export type Steps<R> = Generator<DamagedValueError | void, R, void>;
+export type Steps<R> = Generator<ColdValueError | DamagedValueError | void, R, void>;
 
 /** Runs all steps synchronously, and returns the result. */
 export function runAllSteps<R>(steps: Generator<unknown, R, void>): R {

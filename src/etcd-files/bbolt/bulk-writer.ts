@@ -7,6 +7,7 @@ import { memoryShares } from "../../base/process/memory-shares.ts";
 import { writeByteString, type ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { WorkBudget } from "../../engine/kv/steps.ts";
+import { ColdValueError, NonBlockingReads } from "../../engine/kv/cold-values.ts";
 import {
   BRANCH_ELEMENT_OFFSETS,
   BRANCH_PAGE_FLAG,
@@ -58,12 +59,13 @@ export function boltEntryOf(key: ByteString, value: Uint8Array): BoltEntryToWrit
 
 /**
  * Yields the file in chunks. Also yields null after about `stepKeys` entries, so that the caller can return to the
- * event loop.
+ * event loop. At a cold value, calls `onColdValue` and yields null, so that the caller can fetch it.
  */
 export function* streamBboltFile(
   buckets: Buckets,
   stepKeys: number,
   nowMs?: () => number,
+  onColdValue?: (value: ColdValueError) => void,
 ): Generator<FileChunk | null, void, void> {
   const counted = new TreeLayout(FIRST_TREE_PAGE, new WorkBudget(stepKeys));
   let root = 0;
@@ -75,6 +77,10 @@ export function* streamBboltFile(
   for (const page of [0, 1]) writeMeta(out.allocatePages(1), page, root, counted.nextPageId);
   writeHeader(out.allocatePages(1).fill(0), FREELIST_PAGE_ID, 1, FREELIST_PAGE_FLAG, 0);
 
+  const reads = new NonBlockingReads();
+  const writeTreeNode = (target: Buffer, node: TreeNode): void =>
+    // The root bucket lists the other buckets, and fits into one leaf. Flag each element of that leaf as a bucket.
+    writeNode(target, node, node.page === root ? BUCKET_LEAF_FLAG : 0);
   const filled = new TreeLayout(FIRST_TREE_PAGE, new WorkBudget(stepKeys, nowMs));
   for (const node of layOutBuckets(buckets, filled)) {
     if (node === null) {
@@ -82,8 +88,17 @@ export function* streamBboltFile(
       continue;
     }
     if (!out.hasSpaceFor(node.pages)) yield* out.drainChunks();
-    // The root bucket lists the other buckets, and fits into one leaf. Flag each element of that leaf as a bucket.
-    writeNode(out.allocatePages(node.pages), node, node.page === root ? BUCKET_LEAF_FLAG : 0);
+    const target = out.allocatePages(node.pages);
+    for (;;) {
+      try {
+        reads.run(writeTreeNode, target, node);
+        break;
+      } catch (error) {
+        if (!(error instanceof ColdValueError)) throw error;
+        onColdValue?.(error);
+        yield null;
+      }
+    }
   }
   if (filled.nextPageId !== counted.nextPageId) {
     throw new RaftKvError("unavailable", "the data changed while its snapshot was written; retry");

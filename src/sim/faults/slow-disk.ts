@@ -23,7 +23,10 @@ const RANGE_READS_PER_TXN = 18;
  */
 const TINY_SEGMENT_CHUNK_BYTES = 8;
 
-/** Makes each disk read block the leader's process. The leader must answer a large read without losing leadership (rule E14). */
+/**
+ * Makes the leader's disk reads slow. In odd terms it cannot tell which values are cached, so each read blocks it. The
+ * leader must answer a large read without losing leadership (rule E14).
+ */
 export function slowDownLeaderDiskReads(healed: HealedCluster): void {
   const { cluster } = healed;
   const picked = healed.pickLeaderAndSpareFollower();
@@ -53,14 +56,15 @@ export function slowDownLeaderDiskReads(healed: HealedCluster): void {
     const ranges = Array.from({ length: RANGE_READS_PER_TXN }, () =>
       rangeOperationWithDefaults(prefixKeyRange("r/")),
     );
-    server.disk.blockingReadLatencyUs = DISK_READ_LATENCY_US;
+    server.disk.slowReads.revealsCache = currentTerm % 2 === 0;
+    server.disk.slowReads.latencyUs = DISK_READ_LATENCY_US;
     sendAndCheckOperation(client, { ...fill, success: ranges }).catch(cluster.fail);
     const isAnswered = healed.runAtMost(
       allowedUs,
       () => client.isIdle,
       "the read is not answered, which fails the run once the leader's term is checked",
     );
-    server.disk.blockingReadLatencyUs = 0;
+    server.disk.slowReads.latencyUs = 0;
     healed.runUntil(
       "Convergence",
       CONVERGENCE_TIMEOUT_US,

@@ -6,6 +6,7 @@ import type { SimEnvironment } from "../environment.ts";
 import { delayedFileSystem } from "../world/disk.ts";
 import { MemoryDirectory, type MemoryFile } from "../world/memory-disk.ts";
 import { MemoryDisk, type FileOperation } from "../world/memory-file-system.ts";
+import { SlowReads } from "../world/os/slow-reads.ts";
 import type { SimProcess } from "../world/process.ts";
 import type { WriteLedger } from "./ledger.ts";
 import { Volume } from "./volume.ts";
@@ -38,6 +39,7 @@ export interface InjectedIoError {
 export class Drive {
   readonly injectedErrors: Set<InjectedIoError> = new Set();
   readonly disk: MemoryDisk;
+  readonly slowReads: SlowReads = new SlowReads();
   onOperation: (name: FileOperation["name"]) => void = () => {};
   readonly #root = new MemoryDirectory();
   readonly #environment: SimEnvironment;
@@ -107,7 +109,13 @@ export class Drive {
       (operation) => operation().finally(latency),
       (_, sync) => latency().then(sync),
       () => () => {},
-      (path) => this.#throwIfErrorInjected("read.readInto", path),
+      (file, path) => {
+        const readInto: typeof file.readInto = (...place) => {
+          this.#throwIfErrorInjected("read.readInto", path);
+          return file.readInto(...place);
+        };
+        return this.slowReads.wrap({ ...file, readInto }, clock);
+      },
     );
   }
 

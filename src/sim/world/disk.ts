@@ -1,4 +1,5 @@
-import { toBufferList, type FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { SlowReads } from "./os/slow-reads.ts";
+import { toBufferList, type FileSystem, type ReadableFile } from "../../engine/storage/fs/file-system.ts";
 import { wrapFileSystem, type OperationWrapper } from "../../engine/storage/fs/wrapped-file-system.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
@@ -32,8 +33,7 @@ export class SimDisk {
   #hasReportedDiskFull = false;
   /** The number of files that the server's most recent process has open. */
   openFileCount = 0;
-  /** How long each read of values blocks the process. */
-  blockingReadLatencyUs = 0;
+  readonly slowReads: SlowReads = new SlowReads();
   /** How much longer than other operations each fsync takes. */
   syncLatencyUs = 0;
   settings: DiskSettings;
@@ -63,14 +63,14 @@ export class SimDisk {
       this.openFileCount += 1;
       return () => (this.openFileCount -= 1);
     };
-    const onRead = (): void => clock.block(this.blockingReadLatencyUs);
+    const wrapFile = (file: ReadableFile): ReadableFile => this.slowReads.wrap(file, clock);
     const slowFsync: FsyncWrapper = (path, sync) =>
       this.syncLatencyUs === 0
         ? this.#fsyncWrapper(path, sync)
         : new Promise((resolve) => {
             clock.scheduleIoCallback(this.syncLatencyUs, () => resolve(this.#fsyncWrapper(path, sync)));
           });
-    return delayedFileSystem(this.#disk.mount(this.#chooseFault), delayed, slowFsync, onOpen, onRead);
+    return delayedFileSystem(this.#disk.mount(this.#chooseFault), delayed, slowFsync, onOpen, wrapFile);
   }
 
   /** Direct access to the files, without latency or faults, for setup and for injecting damage. */
@@ -232,7 +232,7 @@ export function delayedFileSystem(
   delayed: OperationWrapper,
   fsync: FsyncWrapper,
   onOpen: FileOpenAndCloseListener,
-  onRead: (path: string) => void,
+  wrapFile: (file: ReadableFile, path: string) => ReadableFile,
 ): FileSystem {
   return {
     ...wrapFileSystem(fs, delayed),
@@ -243,15 +243,15 @@ export function delayedFileSystem(
       const file = await delayed(() => fs.openRead(path));
       if (file === null) return null;
       const onClose = onOpen();
-      return {
-        size: file.size,
-        read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
-        readInto: (target, at, maxBytes, offset) => {
-          onRead(path);
-          return file.readInto(target, at, maxBytes, offset);
+      return wrapFile(
+        {
+          size: file.size,
+          read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
+          readInto: (target, at, maxBytes, offset) => file.readInto(target, at, maxBytes, offset),
+          close: () => delayed(() => file.close()).finally(onClose),
         },
-        close: () => delayed(() => file.close()).finally(onClose),
-      };
+        path,
+      );
     },
 
     async openAppend(path, paddingBytes) {

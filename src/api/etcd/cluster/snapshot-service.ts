@@ -3,6 +3,7 @@
  * write that was acknowledged before the call. A member without a leader sends none, because etcdctl would replace a
  * newer backup with it. The exceptions are a leader and the only voter, if their disk is full.
  */
+import type { ColdValueError } from "../../../engine/kv/cold-values.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
@@ -26,6 +27,7 @@ import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-f
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { ROUTING_RETRY_DELAY_MS } from "../../../routing/writes/write-routing.ts";
 import { toGrpcErrorIfDamagedValue, waitForValueRepair } from "../damaged-value.ts";
+import { waitForColdValue } from "../long-range.ts";
 import { ETCD_VERSION } from "../header.ts";
 import type { EtcdContext } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
@@ -98,8 +100,14 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
       log.warn("a snapshot is sent without a quorum, and may lack the latest writes", { revision });
     const users = usersWithoutBcrypt(state.auth);
     if (users.length > 0) log.warn(NON_BCRYPT_USERS_WARNING, { users });
+    const coldValues: ColdValueError[] = [];
     const chunks = readChunksAndResumeAfterRepair(() =>
-      streamEtcdSnapshot(header, state, () => clock.nowMs()),
+      streamEtcdSnapshot(
+        header,
+        state,
+        () => clock.nowMs(),
+        (value) => coldValues.push(value),
+      ),
     );
     for (;;) {
       const step = await queue.run(() => (call.isOver ? null : chunks.next()), call.connection);
@@ -112,6 +120,7 @@ async function sendSnapshot(context: SnapshotContext, stream: ServerStream): Pro
         call.memory.keepInsideGate(keptBytes + step.value.bytes.buffer.byteLength);
         await sendChunk(context, stream, step.value);
       }
+      for (const value of coldValues.splice(0)) await waitForColdValue(call, value);
       progressMs = clock.nowMs();
     }
   } finally {

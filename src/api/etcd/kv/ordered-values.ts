@@ -10,6 +10,7 @@ import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../../../engine/kv/steps.ts";
 import { retryAfterRepair, DamagedValueError } from "../../../engine/kv/damaged-values.ts";
+import { readWithoutBlocking } from "../../../engine/kv/cold-values.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { TxnComparison, KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
@@ -79,7 +80,7 @@ function* prefetchRangeValues({ store }: StateReader, range: KeyRange, wanted: R
   const unpin = store.pin(revision);
   try {
     for (const version of store.versionsAt(range, revision)) {
-      if (version !== null) yield* retryAfterRepair(() => store.verifyValue(version));
+      if (version !== null) yield* readWithoutBlocking(() => store.verifyValue(version));
       if (pace.chargeAndCheckExhausted(1 + (version?.valueLength ?? 0) / BYTES_PER_WORK_UNIT)) yield;
     }
   } finally {

@@ -2,8 +2,10 @@ import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { WorkBudget, type Steps } from "../../../engine/kv/steps.ts";
+import { ColdValueError, NonBlockingReads, VALUES_TO_FETCH_AHEAD } from "../../../engine/kv/cold-values.ts";
 import type { EncodableVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
+import { PendingChunk } from "../../../net/grpc/pending-chunk.ts";
 import { CHUNK_NOT_READY_YET, type ChunkedMessage } from "../../../net/grpc/server/server-call.ts";
 import { borrowBuffer, handOverAsChunk } from "../../../net/grpc/spare-buffers.ts";
 import { emptyChunkIfRepairingElseThrow } from "../damaged-value.ts";
@@ -192,17 +194,26 @@ export class WatchResponseEncoder {
   ): Generator<Uint8Array> {
     yield start;
     for (const chunk of chunks) {
-      const cached = this.#cachedChunks.find(({ number }) => number === chunk.id)?.bytes;
+      let cached = this.#findCachedChunk(chunk.id);
       if (cached !== undefined) {
         yield cached;
         continue;
       }
       const isReused = selection.watchCount === 1 && chunk.bytes >= MIN_CHUNK_BYTES_TO_SEND_ALONE;
       const buffer = isReused ? borrowBuffer(chunk.bytes) : Buffer.allocUnsafe(chunk.bytes);
-      yield* this.#encodeEventChunk(selection, chunk, buffer, pace);
-      if (!isReused) this.#cacheChunk(chunk.id, buffer);
-      yield isReused ? handOverAsChunk(buffer, chunk.bytes) : buffer;
+      for (const pause of this.#encodeEventChunk(selection, chunk, buffer, pace)) {
+        yield pause;
+        // All watches of a cold value wait for the same fetch. Only the first to continue must encode the chunk.
+        cached = isReused ? undefined : this.#findCachedChunk(chunk.id);
+        if (cached !== undefined) break;
+      }
+      if (!isReused && cached === undefined) this.#cacheChunk(chunk.id, buffer);
+      yield isReused ? handOverAsChunk(buffer, chunk.bytes) : (cached ?? buffer);
     }
+  }
+
+  #findCachedChunk(id: number): Buffer | undefined {
+    return this.#cachedChunks.find(({ number }) => number === id)?.bytes;
   }
 
   /** Encodes a chunk into the start of `buffer`. It yields only empty chunks, to pause. */
@@ -216,16 +227,25 @@ export class WatchResponseEncoder {
     out.setOutputBuffer(buffer, bytes);
     const view = changes.store.newKeyVersionView();
     const rest = [...changes.versionIds()];
+    const reads = new NonBlockingReads();
+    const write = (change: EncodableVersion, previous: EncodableVersion | null): void =>
+      writeEvent(out, change, previous);
+    const fetchAhead = (): void => {
+      for (const id of rest.slice(-1 - VALUES_TO_FETCH_AHEAD, -1)) changes.store.fetchValueAhead(id);
+    };
     for (let id = rest.at(-1); id !== undefined; id = rest.at(-1)) {
       const change = view.moveTo(id);
       const before = out.byteLength;
       try {
-        writeEvent(out, change, selection.previousVersionOf(changes, change));
+        reads.run(write, change, selection.previousVersionOf(changes, change));
         rest.pop();
       } catch (error) {
         out.truncateTo(before);
-        selection.handleDamagedValueOrRethrow(error);
-        yield emptyChunkIfRepairingElseThrow(error);
+        if (error instanceof ColdValueError) yield new PendingChunk(error.withFetchAhead(fetchAhead));
+        else {
+          selection.handleDamagedValueOrRethrow(error);
+          yield emptyChunkIfRepairingElseThrow(error);
+        }
       }
       if (pace.shouldYield()) yield CHUNK_NOT_READY_YET;
     }

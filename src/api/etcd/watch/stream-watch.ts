@@ -5,18 +5,14 @@ import type { ExpiringRevisionPin } from "../../../engine/watch/client-pin.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { lengthPrefixOf } from "../../../net/grpc/message.ts";
-import {
-  CHUNK_NOT_READY_YET,
-  type ChunkedMessage,
-  type ServerCall,
-} from "../../../net/grpc/server/server-call.ts";
+import { type ChunkedMessage, type ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { CatchUpQueue } from "./catch-up-queue.ts";
 import type { WatchResponseEncoder, FilteredEvents } from "./event-responses.ts";
 import type { StreamActivityReporter } from "../../load/finished-calls.ts";
-import { EMPTY_CHUNK_WHILE_REPAIRING, toGrpcErrorIfDamagedValue } from "../damaged-value.ts";
+import { toGrpcErrorIfDamagedValue } from "../damaged-value.ts";
 import { failChunksOncePinExpires } from "../long-range.ts";
-import { MAX_EAGER_ENCODE_BYTES } from "../long-result.ts";
+import { isPause, MAX_EAGER_ENCODE_BYTES } from "../long-result.ts";
 import type { CreateWatchRequest, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
 import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
@@ -222,14 +218,14 @@ export class WatchOnStream implements WatchReceiver {
     }
   }
 
-  /** Sends the messages synchronously. Returns false and sends nothing if a value awaits repair or the disk is slow. */
+  /** Sends the messages synchronously. Returns false and sends nothing if a value awaits repair or is cold. */
   #trySendSynchronously(messages: readonly ChunkedMessage[]): boolean {
     const framed: Buffer[] = [];
     try {
       for (const { byteLength, chunks } of messages) {
         const parts: Uint8Array[] = [lengthPrefixOf(byteLength)];
         for (const chunk of chunks) {
-          if (chunk === EMPTY_CHUNK_WHILE_REPAIRING || chunk === CHUNK_NOT_READY_YET) return false;
+          if (isPause(chunk)) return false;
           parts.push(chunk);
         }
         framed.push(Buffer.concat(parts));

@@ -2,10 +2,10 @@
 import { memoryShares } from "../../../base/process/memory-shares.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { invalidArgumentError } from "../../../base/received.ts";
-import { retryAfterRepair } from "../damaged-values.ts";
 import { isInRange, onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
+import { readWithoutBlocking } from "../cold-values.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../store/store-reader.ts";
 import { parseStamp } from "./author.ts";
 import type { HistoryChange, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
@@ -78,7 +78,7 @@ export function* readChangesPage(
       }
       const before = bytes;
       if (isWanted) {
-        const change = yield* retryAfterRepair(() =>
+        const change = yield* readWithoutBlocking(() =>
           toHistoryChange(store, id, query, visibility, compactedRevision),
         );
         changes.push(change);

@@ -1,5 +1,5 @@
 /** Converts between revisions and times. */
-import { retryAfterRepair } from "../damaged-values.ts";
+import { readWithoutBlocking } from "../cold-values.ts";
 import type { Revision } from "../key-version.ts";
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
@@ -22,7 +22,7 @@ export function* convertBetweenRevisionAndTime(
   const pace = store.newWorkBudget();
   function* timeOf(revision: Revision): Steps<number> {
     if (pace.shouldYield()) yield;
-    return yield* retryAfterRepair(() => stamps.at(revision)?.timeMs ?? 0);
+    return yield* readWithoutBlocking(() => stamps.at(revision)?.timeMs ?? 0);
   }
   function* answer(
     outcome: RevisionTimeLookupResult["outcome"],

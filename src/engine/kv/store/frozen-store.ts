@@ -117,9 +117,9 @@ export class FrozenStore {
    * history, and the older versions whose ids are in `base`. The newest block is left out, because `this.stamps` holds
    * it.
    *
-   * Returns a function that reads the blocks in order. Reading throws RaftKvError if a block is damaged.
+   * Returns a function that lists the blocks in order. Their `read` throws RaftKvError if the block is damaged.
    */
-  *findRevisionStampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<Buffer>> {
+  *findRevisionStampBlocks(base: Uint32Array, pace: WorkBudget): Steps<() => Iterable<UnreadStampBlock>> {
     const { stamps } = this.#store;
     const found: Revision[] = [];
     const newest =
@@ -143,11 +143,10 @@ export class FrozenStore {
     }
     const starts = (this.#firstRevisionsOfStampBlocks ??= found);
     return () =>
-      starts.values().map((start) => {
-        const bytes = stamps.readEncodedBlock(start);
-        if (bytes !== null) return bytes;
-        throw new RaftKvError("unavailable", "damaged times and authors were given up meanwhile; retry");
-      });
+      starts.values().map((start) => ({
+        byteLength: (stamps.storedStampBlockFor(start) ?? throwStampsGivenUp()).valueLength,
+        read: () => stamps.readEncodedBlock(start) ?? throwStampsGivenUp(),
+      }));
   }
 
   /** Returns all changes from the compacted revision on. */
@@ -198,4 +197,13 @@ function* radixSortPass(
       sorted[(places[digits[at] as number] as number)++] = ids[at] as VersionId;
   });
   return sorted;
+}
+
+export interface UnreadStampBlock {
+  readonly byteLength: number;
+  readonly read: () => Buffer;
+}
+
+function throwStampsGivenUp(): never {
+  throw new RaftKvError("unavailable", "damaged times and authors were given up meanwhile; retry");
 }

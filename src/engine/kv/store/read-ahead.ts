@@ -5,6 +5,7 @@
  */
 import { crc32 } from "node:zlib";
 import { isCorruptionError } from "../../../base/errors.ts";
+import { isReadRepeated } from "../cold-values.ts";
 import type { BufferedAppendFile } from "./spool.ts";
 import { ALGORITHM_THRESHOLDS } from "./tuning.ts";
 
@@ -57,7 +58,8 @@ export class ReadAhead {
     const number = handle * ADDRESSABLE_BYTES_PER_SEGMENT + offset - start;
     let block = this.#blocks.get(number) ?? null;
     if (block === null || start + length > block.length) {
-      if (!this.#recordCacheMissAndCheckRepeat(number)) return false;
+      // The repetition of a read is no second miss. It would fetch a whole block for each scattered value.
+      if (isReadRepeated() || !this.#recordCacheMissAndCheckRepeat(number)) return false;
       block = this.#tryLoadBlockIntoCache(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
     } else block.wasRecentlyHit = true;

@@ -171,6 +171,10 @@ export class RevisionStore implements StoreReader, QueryableStore {
     this.segments.readThroughCache(id, target, 0);
   }
 
+  fetchValueAhead(id: VersionId): void {
+    this.segments.fetchValueAhead(id);
+  }
+
   verifyValue(version: KeyVersionWithValue): void {
     verifyValue(version);
   }

@@ -29,6 +29,7 @@ import {
   type VersionTable,
 } from "./version-table.ts";
 import { chooseSegmentForGc, type GcVictim } from "./victim-choice.ts";
+import { ColdValueError, NonBlockingReads, VALUES_TO_FETCH_AHEAD } from "../cold-values.ts";
 import { SegmentValueReader } from "./reading/segment-value-reader.ts";
 
 /**
@@ -56,6 +57,8 @@ export class SegmentSet {
   readonly damagedValues = new DamagedValues();
   /** Called when garbage collection has rewritten a damaged segment. */
   onRepaired: ((damage: SegmentDamage, values: number) => void) | null = null;
+  /** The value at which the last step of garbage collection has stopped. Unless it is fetched, the next step blocks. */
+  coldValueOfGc: ColdValueError | null = null;
   tuning: StoreTuning = DEFAULT_STORE_TUNING;
   readonly #keys: KeyTable;
   readonly #versions: VersionTable;
@@ -71,6 +74,9 @@ export class SegmentSet {
   #segmentHandleForNewWrites = -1;
   #segmentHandleForOldLiveVersions = -1;
   #gcVictim: GcVictim | null = null;
+  readonly #gcReads = new NonBlockingReads();
+  readonly #tryReadValue = (id: VersionId, target: Buffer): DamagedValueError | null =>
+    this.#reader.tryReadValue(id, target);
   /** Segments that were garbage-collected, or whose store was replaced. They stay here until storage closes their files. */
   #segmentsAwaitingClose: KeyValueSegment[] = [];
   #totalBytes = 0;
@@ -145,6 +151,12 @@ export class SegmentSet {
   /** Reads a value without the read-ahead cache. Throws DamagedValueError. */
   readValue(id: VersionId, target: Buffer, at: number): void {
     this.#reader.readValue(id, target, at);
+  }
+
+  fetchValueAhead(id: VersionId): void {
+    const versions = this.#versions;
+    const file = this.#segments.get(versions.get(id, SEGMENT_HANDLE_COLUMN))?.values.file;
+    file?.fetchAhead?.(versions.get(id, VALUE_OFFSET_COLUMN), versions.get(id, VALUE_LENGTH_COLUMN));
   }
 
   /** Verifies every live value by reading it, without yielding. Throws DamagedValueError. */
@@ -283,6 +295,7 @@ export class SegmentSet {
    * to collect, or if a damaged value blocks the step.
    */
   collectGarbage(historyStart: Revision): boolean {
+    this.coldValueOfGc = null;
     const victim = (this.#gcVictim ??= this.#chooseSegmentForGc(historyStart));
     if (victim === null) return false;
     const segment = this.#segmentAt(victim.segmentHandle);
@@ -295,6 +308,11 @@ export class SegmentSet {
       if (id === NO_VERSION) continue;
       const isChange = this.#versions.getFloat64(id, MOD_REVISION_COLUMN) >= historyStart;
       const value = this.#readValueForGc(id, victim);
+      if (value instanceof ColdValueError) {
+        const next = victim.nextRecordToMove--;
+        this.coldValueOfGc = value.withFetchAhead(() => this.#fetchRecordsAhead(segment, next));
+        return true;
+      }
       if (value === null) {
         this.#reader.scanForDamage(segment, --victim.nextRecordToMove);
         // A file may stay unreadable indefinitely. Give up on this segment, so that the next call can choose another.
@@ -315,6 +333,11 @@ export class SegmentSet {
     if (segment.damage !== null && (victim.repairedValueCount > 0 || !segment.hasLostValues))
       this.onRepaired?.(segment.damage, Math.max(1, victim.repairedValueCount));
     return true;
+  }
+
+  #fetchRecordsAhead(segment: KeyValueSegment, from: number): void {
+    for (let record = from; record < from + VALUES_TO_FETCH_AHEAD; record++)
+      if (segment.versionIdAt(record) !== NO_VERSION) this.fetchValueAhead(segment.versionIdAt(record));
   }
 
   #finishGcOfSegment({ replacementSegmentHandle }: GcVictim): void {
@@ -377,9 +400,15 @@ export class SegmentSet {
    * Reads a value that garbage collection will move. Returns null if the value is damaged and may still be repaired. If
    * no member has an intact copy, returns the damaged bytes, because waiting for a repair would block checkpoints.
    */
-  #readValueForGc(id: VersionId, victim: GcVictim): Buffer | null {
+  #readValueForGc(id: VersionId, victim: GcVictim): Buffer | ColdValueError | null {
     const value = Buffer.allocUnsafe(this.#versions.get(id, VALUE_LENGTH_COLUMN));
-    const damaged = this.#reader.tryReadValue(id, value);
+    let damaged: DamagedValueError | null;
+    try {
+      damaged = this.#gcReads.run(this.#tryReadValue, id, value);
+    } catch (error) {
+      if (error instanceof ColdValueError) return error;
+      throw error;
+    }
     if (damaged === null) {
       if (this.damagedValues.repairedValuesAwaitingWrite.delete(id)) victim.repairedValueCount += 1;
       return value;

@@ -4,8 +4,10 @@ import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 
 /** Reads the part of a BufferedAppendFile that is already on disk. Failures are thrown as RaftKvError. */
 export interface BackingFileReader {
-  /** Fills `target[at..at+length)` with the bytes from `offset` on. */
+  /** Fills `target[at..at+length)` with the bytes from `offset` on. May throw ColdValueError (kv/cold-values.ts). */
   readInto(target: Buffer, at: number, length: number, offset: number): void;
+  /** Begins to load bytes that will be read soon. Never fails. */
+  fetchAhead?(offset: number, length: number): void;
   /** Throws the error for a checksum mismatch at `offset`. */
   throwCorruption(offset: number): never;
 }

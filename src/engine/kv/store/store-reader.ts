@@ -110,6 +110,8 @@ export interface StoreReader {
   diskLocationSortKey(id: VersionId): number;
   /** Copies a value to the start of `target`, through the read-ahead cache. Throws DamagedValueError. */
   readValue(id: VersionId, target: Buffer): void;
+  /** Begins to load a value from the disk, without waiting for it. The id may have become invalid. */
+  fetchValueAhead(id: VersionId): void;
   /** Reads a value without keeping it. Throws DamagedValueError. */
   verifyValue(version: KeyVersionWithValue): void;
   /** Throws DamagedValueError if the value is known to be damaged. Reads nothing. */

@@ -79,6 +79,11 @@ export class VersionList {
     return view.moveTo(ids[position] as VersionId);
   }
 
+  /** Begins to load the values from `start` up to `end`, which is exclusive. */
+  fetchValuesAhead(start: number, end: number): void {
+    for (const id of this.#ids.slice(Math.max(0, start), end)) this.#store.fetchValueAhead(id);
+  }
+
   /** Returns whether no value is longer than `byteLength`. */
   hasNoValueLongerThan(byteLength: number): boolean {
     for (const id of this.#ids) if (this.#store.numericField(id, "valueLength") > byteLength) return false;

@@ -21,6 +21,7 @@ import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
 import { DamagedValueError, isIntactCopy } from "../damaged-values.ts";
 import type { FillerForLostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
+import { ColdValueError, NonBlockingReads } from "../cold-values.ts";
 import { compareValue } from "../store/stored-version.ts";
 import { VersionList } from "../store/version-list.ts";
 import type {
@@ -158,9 +159,12 @@ function* valueComparisonHolds(
   comparison: TxnComparison,
 ): Steps<boolean> {
   const { relation, operand } = comparison;
+  const reads = run.writer === undefined ? new NonBlockingReads() : null;
   for (;;) {
     try {
-      return comparisonHolds(version, comparison);
+      return reads === null
+        ? comparisonHolds(version, comparison)
+        : reads.run(comparisonHolds, version, comparison);
     } catch (error) {
       const isLost = error instanceof DamagedValueError && error.hasIntactCopySearchFailed;
       if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
@@ -171,7 +175,7 @@ function* valueComparisonHolds(
           ) ===
           (relation === "equal")
         );
-      yield rethrowUnlessAwaitingRepair(run, error);
+      yield error instanceof ColdValueError ? error : rethrowUnlessAwaitingRepair(run, error);
     }
   }
 }

@@ -7,9 +7,15 @@
  *
  * Example: with the pivot "user/50", "user/42" becomes (below, 5, "42"), and "user/57" becomes (above, 6, "7").
  */
-import { asRepairableDamageOrRethrow, retryAfterRepair } from "../damaged-values.ts";
+import { asRepairableDamageOrRethrow } from "../damaged-values.ts";
 import { radixSortIndexesByValue, sortedInSteps } from "../sorting.ts";
 import { BYTES_PER_WORK_UNIT, type WorkBudget, type Steps } from "../steps.ts";
+import {
+  ColdValueError,
+  NonBlockingReads,
+  readWithoutBlocking,
+  VALUES_TO_FETCH_AHEAD,
+} from "../cold-values.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { ALGORITHM_THRESHOLDS } from "../store/tuning.ts";
 import type { VersionIds } from "../store/version-list.ts";
@@ -102,22 +108,31 @@ function* buildSortKeys(store: StoreReader, ids: VersionIds, pace: WorkBudget): 
   const summaries = new Int32Array(INT32S_PER_SORT_KEY * ids.length);
   const pivotId = ids[ids.length >> 1] as VersionId;
   const pivot = Buffer.allocUnsafe(store.numericField(pivotId, "valueLength"));
-  yield* retryAfterRepair(() => store.readValue(pivotId, pivot));
+  yield* readWithoutBlocking(() => store.readValue(pivotId, pivot));
   let value = Buffer.allocUnsafe(pivot.length);
   const fileOrderAt = (at: number): number => store.diskLocationSortKey(ids[at] as VersionId);
   const inFileOrder =
     ids.length < ALGORITHM_THRESHOLDS.radixSortValues
       ? null
       : yield* radixSortIndexesByValue(ids.length, fileOrderAt, pace);
-  for (let done = 0; done < ids.length;) {
+  const reads = new NonBlockingReads();
+  const read = (id: VersionId, target: Buffer): void => store.readValue(id, target);
+  let done = 0;
+  const fetchAhead = (): void => {
+    for (let next = done + 1; next <= Math.min(done + VALUES_TO_FETCH_AHEAD, ids.length - 1); next++)
+      store.fetchValueAhead(ids[inFileOrder?.[next] ?? next] as VersionId);
+  };
+  while (done < ids.length) {
     const at = inFileOrder?.[done] ?? done;
     const id = ids[at] as VersionId;
     const length = store.numericField(id, "valueLength");
     if (length > value.length) value = Buffer.allocUnsafe(Math.max(length, 2 * value.length));
     try {
-      store.readValue(id, value);
+      reads.run(read, id, value);
     } catch (error) {
-      yield asRepairableDamageOrRethrow(error);
+      yield error instanceof ColdValueError
+        ? error.withFetchAhead(fetchAhead)
+        : asRepairableDamageOrRethrow(error);
       continue;
     }
     writeSortKey(value, length, pivot, summaries, INT32S_PER_SORT_KEY * at);

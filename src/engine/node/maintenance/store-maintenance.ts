@@ -4,6 +4,7 @@
  * its own pace.
  */
 import { RaftKvError } from "../../../base/errors.ts";
+import type { ColdValueError } from "../../kv/cold-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -39,6 +40,7 @@ export class StoreMaintenance {
   /** While set, `#writeRetryTimer` suspends segment writes, and `#gcPauseTimer` suspends garbage collection. */
   #writeRetryTimer: Timer | null = null;
   #gcPauseTimer: Timer | null = null;
+  #isGcAwaitingFetch = false;
   #isStopped = false;
 
   constructor(node: NodeContext) {
@@ -62,13 +64,16 @@ export class StoreMaintenance {
     try {
       const startMs = clock.nowMs();
       const lacksSpace = diskSpace.isFull || (diskSpace.isLowOnSpace && owesCheckpoint);
-      const done = store.spaceReclaimer.reclaimStep(!isWriting && this.#gcPauseTimer === null && !lacksSpace);
+      const isGcPaused = this.#gcPauseTimer !== null || this.#isGcAwaitingFetch;
+      const done = store.spaceReclaimer.reclaimStep(!isWriting && !isGcPaused && !lacksSpace);
       if (done === "freed") {
         metrics?.recordCompactionStep(clock.nowMs() - startMs);
         wake();
       } else metrics?.recordCompactionEnd();
       if (done === "recorded") wake();
-      if (done === "collected") {
+      const { coldValueOfGc } = store.segments;
+      if (done === "collected" && coldValueOfGc !== null) this.#fetchForGc(coldValueOfGc);
+      else if (done === "collected") {
         this.#gcPauseTimer = clock.setTimer(DELAY_BETWEEN_SEGMENT_GC_STEPS_MS, () => {
           this.#gcPauseTimer = null;
           wake();
@@ -87,6 +92,17 @@ export class StoreMaintenance {
         ? this.#segmentsOfStoreBeingLoaded
         : this.#replacedStoreSegments.find((each) => each.hasPendingIo);
     if (segments !== undefined) this.#segmentWriteInProgress = this.#writeSegmentsToDisk(segments);
+  }
+
+  #fetchForGc(value: ColdValueError): void {
+    this.#isGcAwaitingFetch = true;
+    value.startFetch(
+      () => !this.#isStopped,
+      () => {
+        this.#isGcAwaitingFetch = false;
+        if (!this.#isStopped) this.#node.wake();
+      },
+    );
   }
 
   /**

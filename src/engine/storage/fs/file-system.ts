@@ -87,7 +87,22 @@ export interface ReadableFile {
   read(offset: number, maxBytes: number): Promise<Uint8Array>;
   /** Reads synchronously into `target` at `at`, and returns the byte count. Also sees data appended after the file was opened. */
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number;
+  /** Only a file that was opened with `staysOnDisk` may have it. */
+  readonly pageCache?: PageCache | undefined;
   close(): Promise<void>;
+}
+
+/** The cached part of one file. No method fails, and all may be called after the file was closed or removed. */
+export interface PageCache {
+  /**
+   * Fills `target[at..at+length)` if that needs no disk. After "unknown", the caller must use `readInto`: the read has
+   * failed, or the system cannot tell what is cached.
+   */
+  tryRead(target: Uint8Array, at: number, length: number, offset: number): "read" | "cold" | "unknown";
+  /** Loads bytes into the cache. Occupies a thread of the pool meanwhile. */
+  load(offset: number, length: number): Promise<void>;
+  /** Asks the kernel to load bytes into the cache, without a thread that waits for them. */
+  startLoading(offset: number, length: number): void;
 }
 
 /** Bytes, a string as UTF-8, or several buffers in a row. */

@@ -1,4 +1,4 @@
-/** The file system of the operating system. Only this module of storage and direct-writer.ts call the operating system. */
+/** The file system of the operating system. In storage, only this module, direct-writer.ts and os-page-cache.ts call it. */
 import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
 import {
@@ -31,6 +31,7 @@ import {
   type ReadableFile,
   type FileMetadata,
 } from "./file-system.ts";
+import { OsPageCache } from "./os-page-cache.ts";
 import { DescriptorPool, ReopenableFile } from "./reopened-file.ts";
 
 export interface FileIoMeter {
@@ -377,10 +378,12 @@ class OsReadableFile implements ReadableFile {
 
 class ReopenableReadableFile implements ReadableFile {
   readonly size: number;
+  readonly pageCache: OsPageCache;
   readonly #file: ReopenableFile;
 
   constructor(file: ReopenableFile, size: number) {
     this.#file = file;
+    this.pageCache = new OsPageCache(file);
     this.size = size;
   }
 

@@ -80,6 +80,11 @@ export class ReopenableFile {
     return this.#descriptor;
   }
 
+  /** The descriptor, or null if getting it would mean to open the file. */
+  get fdIfOpen(): number | null {
+    return this.#descriptor >= 0 ? this.#descriptor : null;
+  }
+
   /** Gives up the descriptor until the next read. */
   releaseDescriptor(): void {
     const descriptor = this.#descriptor;

@@ -8,7 +8,7 @@ export const CACHED_BYTES_AFTER_READ = 16 * 1024 * 1024;
 const MIN_UNCACHED_VALUE_BYTES = 32 * 1024;
 
 /**
- * Decides whether new values go into the page cache. Reading a value from the disk blocks the member's thread, so values
+ * Decides whether new values go into the page cache. Reading a value from the disk may block the member's thread, so values
  * bypass the cache only if they are large, and only while nothing reads values.
  */
 export class ValueCachePolicy {
@@ -21,6 +21,7 @@ export class ValueCachePolicy {
         this.#bytesSinceRead = 0;
         reader.readInto(target, at, length, offset);
       },
+      fetchAhead: (offset, length) => reader.fetchAhead?.(offset, length),
       throwCorruption: (offset) => reader.throwCorruption(offset),
     };
   }

@@ -18,12 +18,12 @@ import {
 } from "../../kv/store/value-segment.ts";
 import { TempFileWriter } from "../fs/draft-file.ts";
 import type { FileSystem } from "../fs/file-system.ts";
+import { ColdValueFetcher } from "./cold-value-fetcher.ts";
 import { ValueCachePolicy } from "./cache-policy.ts";
 import { GrowingFile } from "./growing-file.ts";
 import {
   openFileFromOffset,
   SEGMENT_CHUNK_BYTES,
-  backingFileReaderOf,
   type OpenFileWithOffset,
   verifyFileChecksum,
 } from "./segment-reading.ts";
@@ -71,6 +71,7 @@ export class ValueFiles {
   readonly #closedSegmentSizes = new Map<number, Record<SegmentPart, number>>();
   #segmentsInStateFile: readonly number[];
   readonly #segmentRetentionRequests = new Set<{ readonly numbers: readonly number[] }>();
+  readonly #coldValueFetcher = new ColdValueFetcher();
   readonly #cachePolicy = new ValueCachePolicy();
   #nextSegmentNumber: number;
   #needsDirectorySync = false;
@@ -111,7 +112,7 @@ export class ValueFiles {
     for (const { fileNumber, segment, valuesFile } of segments) {
       const syncedBytes = { keys: segment.keys.size, values: segment.values.size };
       this.#segmentFiles.set(segment, { fileNumber, valuesFile, appenders: {}, syncedBytes });
-      segment.values.file = this.#cachePolicy.observe(backingFileReaderOf(valuesFile));
+      segment.values.file = this.#cachePolicy.observe(this.#coldValueFetcher.readerOf(valuesFile));
     }
   }
 
@@ -282,7 +283,9 @@ export class ValueFiles {
         0,
         true,
       );
-      segment.values.file = this.#cachePolicy.observe(backingFileReaderOf(segmentFiles.valuesFile));
+      segment.values.file = this.#cachePolicy.observe(
+        this.#coldValueFetcher.readerOf(segmentFiles.valuesFile),
+      );
     }
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], segmentFiles.appenders[part], info?.[part].size ?? 0];

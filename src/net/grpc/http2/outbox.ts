@@ -15,6 +15,7 @@ import { HeaderEncoder, type CacheableHeaders } from "./hpack/header-encoder.ts"
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
 import { UploadPacer, type UploadProgressListener } from "./pacer.ts";
+import { PendingChunk } from "../pending-chunk.ts";
 import { DEFAULT_WINDOW_BYTES, grownWindow, type PeerSettings } from "./settings.ts";
 import type { OutgoingData, Stream } from "./stream.ts";
 import { flushQueue, scheduleFlush } from "./flush-queue.ts";
@@ -346,6 +347,17 @@ export class Outbox implements Task {
     this.#timeSliceState = "awaited";
   }
 
+  #awaitChunk(stream: Stream, { source }: PendingChunk): void {
+    stream.isAwaitingChunk = true;
+    source.startFetch(
+      () => !stream.isClosed,
+      () => {
+        stream.isAwaitingChunk = false;
+        if (!stream.isClosed) this.scheduleStream(stream);
+      },
+    );
+  }
+
   /**
    * Reserves memory and a time slice for the stream's next chunk. Returns false if the stream must wait, in which case
    * it is rescheduled later.
@@ -402,9 +414,14 @@ export class Outbox implements Task {
     // window.
     if (windowBytes === 0 && (typeof next.content === "function" || next.content.length > 0)) return null;
     if (typeof next.content === "function") {
-      if (!this.#tryReserveMemoryAndTimeSlice(stream, next)) return null;
+      if (stream.isAwaitingChunk || !this.#tryReserveMemoryAndTimeSlice(stream, next)) return null;
       next.content = next.content();
       if (stream.isClosed) return null;
+      if (next.content instanceof PendingChunk && next.produceNextChunk !== null) {
+        this.#awaitChunk(stream, next.content);
+        next.content = next.produceNextChunk;
+        return null;
+      }
       if (next.content.length === 0 && next.produceNextChunk !== null && this.#scheduler !== null) {
         next.content = next.produceNextChunk;
         this.#yieldToScheduler(stream, this.#scheduler);

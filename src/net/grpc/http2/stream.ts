@@ -116,6 +116,8 @@ export class Stream implements SlotStream {
   readonly sendQueue: (OutgoingData | OutgoingTrailers)[] = [];
   /** Whether the stream is in the outbox's queue of streams that have data to send. */
   isQueuedForSend = false;
+  /** Whether the first message in `sendQueue` waits for the source of a PendingChunk. */
+  isAwaitingChunk = false;
   /** Whether this side has sent END_STREAM. */
   isLocalEnded = false;
   /** Whether the peer has sent END_STREAM. */

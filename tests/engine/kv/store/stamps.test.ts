@@ -143,17 +143,18 @@ test("a frozen store yields its full blocks of stamps, and throws if one is give
   const frozen = new FrozenStore(store, "keys");
   const base = Uint32Array.of(store.versionIdAt("old", Infinity) ?? expect.unreachable());
   const blocks = runAllSteps(frozen.findRevisionStampBlocks(base, store.newWorkBudget()));
-  expect([...blocks()][0]?.toString()).toContain("10.0.0.1 first");
+  expect([...blocks()][0]?.read().toString()).toContain("10.0.0.1 first");
   store.stamps.readEncodedBlock = () => null;
-  expect(() => [...blocks()]).toThrow("given up meanwhile");
+  expect(() => [...blocks()][0]?.read()).toThrow("given up meanwhile");
 });
 
 test("a frozen store leaves out its newest block of stamps, even if later writes fill it", () => {
   const machine = filled();
   const { store } = machine;
-  const blocksOf = (frozen: FrozenStore): Buffer[] => [
-    ...runAllSteps(frozen.findRevisionStampBlocks(new Uint32Array(), store.newWorkBudget()))(),
-  ];
+  const blocksOf = (frozen: FrozenStore): Buffer[] =>
+    [...runAllSteps(frozen.findRevisionStampBlocks(new Uint32Array(), store.newWorkBudget()))()].map(
+      ({ read }) => read(),
+    );
   const before = blocksOf(new FrozenStore(store, "history"));
   const overtaken = new FrozenStore(store, "history");
   for (let at = 1000; at < 2000; at++) machine.put("k", "", at);
