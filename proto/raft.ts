@@ -892,6 +892,7 @@ export interface ReadIndexReply {
   readonly code: Code;
   readonly leaderId?: number;
   readonly indexTerm: number;
+  readonly appliedIndex: number;
 }
 
 export interface TimeoutNowArgs {

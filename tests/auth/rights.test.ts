@@ -58,6 +58,7 @@ function serverAfter(
       applyAll(machine, missing.map(authCommand));
       return { kind: "ready" };
     },
+    followerLag: { isFarBehind: () => false },
   } as unknown as Node;
   const writes = {
     // As routing does when the leader has refused a check of old rights: see write-routing.test.ts.

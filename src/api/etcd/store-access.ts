@@ -23,6 +23,7 @@ import {
   DISKS_FULL_ERROR,
   grpcErrorWithReason,
   etcdError,
+  FAR_BEHIND_ERROR_TEXT,
   NOT_PROPOSED_ERROR,
   ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
@@ -46,6 +47,8 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { suppliedRetryIdsOf } from "./supplied-retry-ids.ts";
 
 const REQUEST_TIMEOUT_MS = 7000;
+
+const FAR_BEHIND_ERROR = etcdError(FAR_BEHIND_ERROR_TEXT);
 
 /** The parts of a client's call that StoreAccess uses. */
 export interface StoreCaller extends Origin, Pick<ServerCall, "remainingMs" | "record"> {
@@ -106,9 +109,10 @@ export class StoreAccess {
     needs: GetRequiredPermissions,
     read: () => R | Promise<R>,
     deadlineMs = this.#beginRaftWaitAndGetDeadline(call),
-    attempt: Promise<ReadReadiness> = this.#node.awaitLinearizableRead(),
+    resume?: () => Promise<ReadReadiness>,
   ): Promise<R> {
-    return attempt.then((readiness) => {
+    if (this.#isTooFarBehindFor(call)) return Promise.reject(FAR_BEHIND_ERROR);
+    return (resume === undefined ? this.#node.awaitLinearizableRead() : resume()).then((readiness) => {
       const { kind } = readiness;
       if (kind === "ready") {
         const fetching = this.#authorizer.untilTokenCanBeChecked(call);
@@ -124,7 +128,7 @@ export class StoreAccess {
       if (kind === "stopping") throw etcdError("server stopped");
       if (this.#clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
       if (kind === "unavailable" && readiness.resume !== undefined)
-        return this.runLinearizableRead(call, needs, read, deadlineMs, readiness.resume());
+        return this.runLinearizableRead(call, needs, read, deadlineMs, readiness.resume);
       return pause(this.#clock, ROUTING_RETRY_DELAY_MS).then(() =>
         this.runLinearizableRead(call, needs, read, deadlineMs),
       );
@@ -268,7 +272,14 @@ export class StoreAccess {
       : this.#checkCapacityThenWrite(write, capacity);
   }
 
+  /** The member's own calls, such as the removal of a lock's key, have nowhere else to go (rule L8). */
+  #isTooFarBehindFor(call: StoreCaller): boolean {
+    return call.connection !== null && this.#node.followerLag.isFarBehind();
+  }
+
   #write<R>(write: ClientWrite<R>): Promise<R> {
+    // Only a write that has not been sent is refused. Failing a later one would turn a late success into an unknown outcome.
+    if (this.#isTooFarBehindFor(write.call)) return Promise.reject(FAR_BEHIND_ERROR);
     write.deadlineMs = this.#beginRaftWaitAndGetDeadline(write.call);
     const { command } = write;
     return this.#authorizer.isAuthEnabled && declarationOf(command).authDependsOnLeaseKeys(command)

@@ -7,7 +7,7 @@ import type { WriteLimits } from "../../base/config/config.ts";
 import { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Clock } from "../../base/clock.ts";
-import { READ_APPLY_TIMEOUT_MS } from "../../engine/node/linearizable-reads.ts";
+import { READ_APPLY_TIMEOUT_MS, type ReadReadiness } from "../../engine/node/linearizable-reads.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type {
@@ -30,7 +30,7 @@ import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshotCache } from "./open-snapshots.ts";
-import { refusalForRead, type Refusal, STANDBY_REFUSAL } from "./refusal.ts";
+import { FAR_BEHIND_REFUSAL, refusalForRead, type Refusal, STANDBY_REFUSAL } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { incarnationField } from "../../engine/raft/configuration.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
@@ -186,12 +186,9 @@ export async function getValue(
   // LOCAL reads to work without one.
   if (request.consistency === "LINEARIZABLE" || (authorizer.isMemberCatchingUp && peerPortRequiresTls)) {
     call.record.raftWaitBeganAtMs = context.clock.nowMs();
-    let readiness = await node.awaitLinearizableRead();
-    while (readiness.kind === "unavailable" && readiness.resume !== undefined && hasTimeToRetryRead(call)) {
-      readiness = await readiness.resume();
-    }
+    const readiness = await awaitReadUnlessFarBehind(node, call);
     call.record.raftWaitEndedAtMs = context.clock.nowMs();
-    const refusal = refusalForRead(readiness);
+    const refusal = readiness === null ? FAR_BEHIND_REFUSAL : refusalForRead(readiness);
     if (refusal !== null) return { key, ...refusal };
     if (node.isStandby && request.consistency === "LINEARIZABLE") return { key, ...STANDBY_REFUSAL };
   }
@@ -228,6 +225,21 @@ export async function getValue(
     return { key, error, code: "FAILED_PRECONDITION" };
   }
   return { key, value: value ?? "", found: value !== undefined };
+}
+
+/** Resolves to null if the client should use another member (rule L8). */
+async function awaitReadUnlessFarBehind(
+  node: NativeKeyValueServiceContext["node"],
+  call: CallContext,
+): Promise<ReadReadiness | null> {
+  let wait = (): Promise<ReadReadiness> => node.awaitLinearizableRead();
+  while (!node.followerLag.isFarBehind()) {
+    const readiness = await wait();
+    if (readiness.kind !== "unavailable" || readiness.resume === undefined || !hasTimeToRetryRead(call))
+      return readiness;
+    wait = readiness.resume;
+  }
+  return null;
 }
 
 /** Runs a permission check. Returns a PERMISSION_DENIED refusal if it throws a GrpcError, or null if it passes. */

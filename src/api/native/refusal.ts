@@ -9,7 +9,7 @@ import { MAX_MEMBERS, type MembershipChangeRefusal } from "../../engine/raft/con
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { LeaderTransferRefusal } from "../../engine/raft/transfer.ts";
 import type { WireCode } from "../../net/wire/wire.ts";
-import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
+import { FAR_BEHIND_ERROR_TEXT, STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
 export interface Refusal {
   readonly error: string;
@@ -18,6 +18,8 @@ export interface Refusal {
 }
 
 const SERVER_STOPPING_REFUSAL: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
+
+export const FAR_BEHIND_REFUSAL: Refusal = { error: FAR_BEHIND_ERROR_TEXT, code: "UNAVAILABLE" };
 
 export const RETRY_TOO_LATE_REFUSAL: Refusal = {
   error: "outcome unknown: the retry came too late to tell whether the write has taken effect",

@@ -91,7 +91,11 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       const reply = await node.handleRequest(readIndexRequestFromWire(args));
       if (reply.kind !== "readIndexReply") throw new TypeError(`ReadIndex answered by ${reply.kind}`);
       if (reply.readIndex === null) return notLeaderRefusal(leaderIdUnlessSelf(node));
-      return { index: reply.readIndex, indexTerm: reply.indexTerm ?? 0 };
+      return {
+        index: reply.readIndex,
+        indexTerm: reply.indexTerm ?? 0,
+        appliedIndex: reply.appliedIndex ?? 0,
+      };
     },
 
     TimeoutNow: async (args, call) => {

@@ -14,7 +14,7 @@ import { describeSocketError } from "../../net/grpc/socket-problem.ts";
 import { validityPeriodProblem } from "../../net/grpc/tls/tls-chain.ts";
 import { MAX_MESSAGE_BYTES } from "../../net/wire/definition.ts";
 import { errorCodeOfStatus } from "../../net/wire/error-codes.ts";
-import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
+import { FAR_BEHIND_ERROR_TEXT, userFacingErrorText } from "../../net/wire/etcd-errors.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import { methodPathsWhere, RPC } from "../../net/methods.ts";
 import { FailoverConnection, type FailoverSettings } from "../core/connection.ts";
@@ -216,7 +216,11 @@ export class FrontendConnection implements Disposable {
     }
     const changesNothing = path === null || SAFE_TO_RETRY_RPC_PATHS.has(path);
     if (reason === "notProposed" && (changesNothing || !mayHaveApplied(error))) {
-      return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
+      const why =
+        details === FAR_BEHIND_ERROR_TEXT
+          ? `${address} is far behind the leader`
+          : "the cluster has no leader";
+      return explain("unavailable", `${why}: nothing was done; see "raftkv status"`);
     }
     const outage = classifyOutage(ending);
     if (outage !== null) {

@@ -22,6 +22,7 @@ import type { Raft } from "../raft/raft.ts";
 import type { RaftStatus } from "../raft/status.ts";
 import type { ReadRequester } from "../raft/reads.ts";
 import type { Clock } from "../../base/clock.ts";
+import type { FollowerLag } from "./checks/follower-lag.ts";
 import type { NodeMetricsRecorder } from "./node-parts.ts";
 import type { PeerReply, ReadIndexRequest, ReadIndexReply } from "./peer-message.ts";
 import { PeerRequestPacer } from "./pipeline.ts";
@@ -83,6 +84,7 @@ export interface LinearizableReadsDependencies {
   >;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
+  readonly followerLag: Pick<FollowerLag, "recordReport" | "requestReport" | "observe">;
   /** The maximum number of pending reads. Both local reads and ReadIndexRequest requests from other servers count. */
   readonly maxPendingReads: number;
   /** Requests a turn of the driver loop. */
@@ -186,7 +188,7 @@ export class LinearizableReads {
   /** Handles a ReadIndexRequest request of another server. Rejects with RaftKvError "overloaded". */
   async handleReadIndex({ asker }: ReadIndexRequest): Promise<ReadIndexReply> {
     if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");
-    const { raft, wake } = this.#dependencies;
+    const { raft, wake, appliedIndex } = this.#dependencies;
     const readIndex =
       (asker === undefined ? null : raft.readIndexWithoutHeartbeat(asker)) ??
       (await new Promise<LogIndex | null>((settle) => this.#joinNextGroup().readIndexCallbacks.push(settle)));
@@ -196,7 +198,12 @@ export class LinearizableReads {
     // new leader's read index is its no-op, which may never commit.
     const indexTerm =
       readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;
-    return { kind: "readIndexReply", readIndex, ...(indexTerm === null ? {} : { indexTerm }) };
+    return {
+      kind: "readIndexReply",
+      readIndex,
+      ...(readIndex === null || appliedIndex() === 0 ? {} : { appliedIndex: appliedIndex() }),
+      ...(indexTerm === null ? {} : { indexTerm }),
+    };
   }
 
   /**
@@ -244,6 +251,7 @@ export class LinearizableReads {
     this.#resolveReadsUpToAppliedIndex();
     this.#failReadsSentToFormerLeader(status);
     this.#failTimedOutReads();
+    this.#dependencies.followerLag.observe();
   }
 
   /** Answers "stopping" to all readers. */
@@ -293,6 +301,8 @@ export class LinearizableReads {
   #handleReply(group: ReadGroupSentToLeader, reply: PeerReply | null): void {
     const readIndex = reply?.kind === "readIndexReply" ? reply.readIndex : null;
     const term = reply?.kind === "readIndexReply" ? reply.indexTerm : undefined;
+    if (reply?.kind === "readIndexReply")
+      this.#dependencies.followerLag.recordReport(group.leaderId, reply.appliedIndex ?? 0);
     if (readIndex !== null && term !== undefined)
       this.#dependencies.raft.learnCommitted({ index: readIndex, term });
     if (readIndex !== null) this.#onReadIndexConfirmed(group, readIndex);
@@ -374,6 +384,8 @@ export class LinearizableReads {
       if (group === null || !this.#groupsAwaitingApply.includes(group)) {
         group = { ...late, ...createEmptyReadGroup(), confirmedAtMs: this.#dependencies.clock.nowMs() };
         this.#groupsAwaitingApply.push(group);
+        // The leader may have applied the read index since its reply.
+        this.#dependencies.followerLag.requestReport();
       }
       group.localReadCount += 1;
       this.#pendingReadCount += 1;

@@ -27,6 +27,7 @@ import { LeaderAbsence } from "./checks/leader-absence.ts";
 import { LeaderFitnessCheck } from "./checks/leader-fitness.ts";
 import { LeaderCrashDetector } from "./checks/leader-watch.ts";
 import { PeerReconnectDetector } from "./checks/peer-reconnect-watch.ts";
+import { FollowerLag } from "./checks/follower-lag.ts";
 import { HousekeepingSchedule } from "./housekeeping-schedule.ts";
 import { LogFeedForBackups } from "./feed/log-feed.ts";
 import { LinearizableReads, type LeadershipConfirmation, type ReadReadiness } from "./linearizable-reads.ts";
@@ -69,6 +70,7 @@ export class Node {
   readonly health: NodeHealth;
   readonly leaderAbsence: LeaderAbsence;
   readonly placement: LeaderPlacement;
+  readonly followerLag: FollowerLag;
   readonly logFeed: LogFeedForBackups;
   readonly divergenceGuard: LogDivergenceGuard;
   readonly #givenUpWrites: GivenUpWritesGuard;
@@ -120,8 +122,10 @@ export class Node {
     this.wallClock = new ClusterWallClock(this.#context);
     const { wallClock } = this;
     this.#proposer = new Proposer(this.#context, admission, wallClock);
+    this.followerLag = new FollowerLag(this.#context);
     this.#reads = new LinearizableReads({
       ...this.#context,
+      followerLag: this.followerLag,
       // Block reads while an entry is partly applied: they could see a lease with only some of its keys.
       appliedIndex: () => (machine.isApplying ? 0 : machine.appliedIndex),
       maxPendingReads: limits.maxPendingReads,

@@ -81,6 +81,8 @@ export interface ReadIndexReply {
    * not be committed yet.
    */
   readonly indexTerm?: Term;
+  /** How far the leader has applied the log (follower-lag.ts). Release 0.8 does not send it. */
+  readonly appliedIndex?: LogIndex;
 }
 
 /** Asks a member for the hash of its state after the entry at `index` (corruption-check.ts). */

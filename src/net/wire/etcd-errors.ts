@@ -40,6 +40,8 @@ export const STANDBY_STALE_AUTH_ERROR_TEXT =
 export const STANDBY_NOT_LOADED_ERROR_TEXT =
   "this standby has not loaded its source yet, so a snapshot would be empty";
 
+export const FAR_BEHIND_ERROR_TEXT = "this member is far behind the leader: use another member";
+
 /**
  * Maps each etcd error text to its gRPC status and `ErrorReason`.
  *
@@ -100,6 +102,7 @@ export const ETCD_ERRORS = {
   // The remaining errors exist only in RaftKV.
   [STANDBY_ERROR_TEXT]: [STATUS.failedPrecondition],
   [STANDBY_STALE_AUTH_ERROR_TEXT]: [STATUS.unavailable],
+  [FAR_BEHIND_ERROR_TEXT]: [STATUS.unavailable, "notProposed"],
   "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
   "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
   "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"],

@@ -184,6 +184,8 @@ export class WriteRouting {
     );
     link.forward(leaderId, { commands, checkedIndex: node.appliedIndex, from }, (reply) => {
       ended(typeof reply !== "string");
+      if (typeof reply !== "string" && reply.committedPosition !== null)
+        node.followerLag.recordReport(leaderId, reply.committedPosition.index);
       this.#handleReply(batch, reply);
     });
   }

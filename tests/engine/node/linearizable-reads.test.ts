@@ -38,6 +38,7 @@ class Server extends FakeContext {
       send: (_to, _request, settle) => void this.requests.push(settle),
     } as LinearizableReadsDependencies["transport"],
     appliedIndex: () => 0,
+    followerLag: { recordReport() {}, requestReport() {}, observe() {} },
     maxPendingReads: 2,
     wake: this.wake,
     metrics: this.meter as NodeMetricsRecorder,

@@ -191,9 +191,12 @@ describe("messages between servers", () => {
   });
 
   test("L1: a reply with an error contains no read index", () => {
-    expect(readIndexReplyFromWire({ index: 9, indexTerm: 0, error: "", code: "OK" }).readIndex).toBe(9);
     expect(
-      readIndexReplyFromWire({ index: 9, indexTerm: 0, error: "no", code: "NOT_LEADER" }).readIndex,
+      readIndexReplyFromWire({ index: 9, indexTerm: 0, appliedIndex: 0, error: "", code: "OK" }).readIndex,
+    ).toBe(9);
+    expect(
+      readIndexReplyFromWire({ index: 9, indexTerm: 0, appliedIndex: 0, error: "no", code: "NOT_LEADER" })
+        .readIndex,
     ).toBeNull();
   });
 
