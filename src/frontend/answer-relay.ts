@@ -12,6 +12,11 @@
  * clients. So a read that exceeds its client's budget is cancelled, and retried when memory is free. A read whose
  * response must be streamed is retried on a dedicated connection.
  *
+ * A write cannot be cancelled and repeated, because members keep few responses for retries. If its client's last such
+ * write had a large response, it waits for a slot before it is forwarded. A large response can also come unexpectedly. So
+ * writes that may have one share a second connection, whose window is narrow. A response is streamed through that window
+ * until it gets a slot. It must not stand still, because the member ends calls that are not read.
+ *
  * Example: the leader fails after 6 MiB of a 10 MiB Range at revision 80. The frontend asks the next leader for
  * revision 80, checks that the first 6 MiB have the same checksum, and sends the remaining 4 MiB.
  */
@@ -26,11 +31,20 @@ import { SMALL_RESPONSE_BYTES } from "../api/etcd/kv/answer-size.ts";
 import { revisionInResponseHeader } from "../api/etcd/header.ts";
 import { isReadOnlyTxn, REVISION_REWRITERS_BY_RPC_PATH } from "../api/etcd/kv/repeated-read.ts";
 import { RPC } from "../net/methods.ts";
+import { NARROW_WINDOW_BYTES } from "../net/rpc-client.ts";
+import type { ByteStream } from "../net/grpc/tcp-socket.ts";
+import { failedReply } from "../routing/calls/frontend-reply.ts";
+import { ignoreGrpcError } from "./leader-streams.ts";
 import { LARGE_RESPONSE_HTTP2_WINDOW_BYTES, type StreamedResponse } from "./streamed-response.ts";
 import type { ForwardedCallReply, RoutedCall, Router } from "./router.ts";
 import { memoryShares } from "../base/process/memory-shares.ts";
 
 const MAX_BUFFERED_BYTES = 4 * 1024 * 1024;
+
+/** The size of the slot that a client's next write takes in advance, if its response may be large. */
+const expectedBytesByConnection = new WeakMap<ByteStream, number>();
+/** The next response may be a little larger than the last one. */
+const EXPECTED_GROWTH = 1.125;
 
 /** How many times one response may be resumed from another member. */
 const MAX_RESUMES_PER_RESPONSE = 5;
@@ -44,38 +58,77 @@ export async function relayAnswer(
   routed: RoutedCall,
   answerOtherwise: (reply: ForwardedCallReply) => void,
 ): Promise<void> {
+  const { call } = routed;
+  const reply = await (isReadOnly(routed) ? forwardRead(router, routed) : forwardWrite(router, routed));
+  const { value, arriving } = reply;
+  if (value !== undefined) return call.reply(value);
+  if (arriving === undefined) return answerOtherwise(reply);
+  try {
+    await streamResponseToClient(router, routed, arriving);
+  } catch (error) {
+    if (!(error instanceof GrpcError)) throw error;
+    if (isDataLoss(error)) call.abortMidMessage(error, isReadOnly(routed));
+    return call.fail(error);
+  }
+  call.end();
+}
+
+async function forwardRead(router: Router, routed: RoutedCall): Promise<ForwardedCallReply> {
   const { call, request } = routed;
   const shouldBuffer = (bytes: number): boolean =>
     bytes <= SMALL_RESPONSE_BYTES ||
-    (isBuffered(routed, bytes) &&
-      (!isReadOnly(routed) || call.memory.reserveForProxiedResponse(bytes, request.length)));
-  for (let usesDedicatedConnection = false; ;) {
-    const reply = await router.forward(routed, { shouldBuffer, usesDedicatedConnection });
-    const { value, arriving } = reply;
-    if (value !== undefined) return call.reply(value);
-    if (arriving === undefined) return answerOtherwise(reply);
-    const isLong = !isBuffered(routed, arriving.totalMessageBytes);
-    // The reservation for the response may not be granted at once. A read can drop its response and fetch it again
-    // later. A write cannot, so its stream's buffer takes memory even without the grant. Add that buffer to the
-    // handler's reservation, so that it counts against the client's budget right away.
-    if (isLong)
-      call.memory.reserveForProxiedResponse(
-        LARGE_RESPONSE_HTTP2_WINDOW_BYTES,
-        request.length + (isReadOnly(routed) ? 0 : LARGE_RESPONSE_HTTP2_WINDOW_BYTES),
-      );
-    if (isLong && (usesDedicatedConnection || !isReadOnly(routed)))
-      return streamResponseToClient(router, routed, arriving).then(
-        () => call.end(),
-        (error: unknown) => {
-          if (!(error instanceof GrpcError)) throw error;
-          if (isDataLoss(error)) call.abortMidMessage(error, isReadOnly(routed));
-          call.fail(error);
-        },
-      );
-    arriving.discard();
+    (isBuffered(routed, bytes) && call.memory.reserveForProxiedResponse(bytes, request.length));
+  for (let connection: "shared" | "dedicated" = "shared"; ;) {
+    const reply: ForwardedCallReply = await router.forward(routed, { shouldBuffer, connection });
+    if (reply.arriving === undefined) return reply;
+    const isLong = !isBuffered(routed, reply.arriving.totalMessageBytes);
+    if (isLong) call.memory.reserveForProxiedResponse(LARGE_RESPONSE_HTTP2_WINDOW_BYTES, request.length);
+    if (isLong && connection === "dedicated") return reply;
+    reply.arriving.discard();
     await call.memory.whenInsideGate();
-    usesDedicatedConnection = isLong;
+    connection = isLong ? "dedicated" : "shared";
   }
+}
+
+async function forwardWrite(router: Router, routed: RoutedCall): Promise<ForwardedCallReply> {
+  const { route, call, request } = routed;
+  const mayBeLarge = (route.estimateResponseBytes?.(request) ?? 0) > 0;
+  const expectedBytes = mayBeLarge ? (expectedBytesByConnection.get(call.connection) ?? 0) : 0;
+  if (expectedBytes > 0) {
+    await call.memory.enterGate({ keptBytes: expectedBytes, chunkBytes: 0 }).catch(ignoreGrpcError);
+    if (call.isOver)
+      return failedReply("UNAVAILABLE", "the call ended while it waited for memory: nothing was done");
+  }
+  const shouldBuffer = (bytes: number): boolean => {
+    if (bytes <= SMALL_RESPONSE_BYTES) return true;
+    const keptBytes = slotBytesOfWrite(routed, bytes);
+    expectedBytesByConnection.set(call.connection, Math.ceil(EXPECTED_GROWTH * keptBytes));
+    // A slot grows without waiting, so many small ones could all grow at once.
+    if (keptBytes > expectedBytes) call.memory.leaveGate();
+    return (
+      isBuffered(routed, bytes) &&
+      call.memory.tryEnterGate({ keptBytes, chunkBytes: 0 }) &&
+      call.memory.reserveForProxiedResponse(keptBytes, request.length)
+    );
+  };
+  const reply = await router.forward(routed, { shouldBuffer, connection: mayBeLarge ? "narrow" : "shared" });
+  if (reply.arriving !== undefined) widenInsideGate(routed, reply.arriving).catch(ignoreGrpcError);
+  else if (expectedBytes > 0 && (reply.value?.length ?? Infinity) <= SMALL_RESPONSE_BYTES)
+    expectedBytesByConnection.delete(call.connection);
+  return reply;
+}
+
+function slotBytesOfWrite(routed: RoutedCall, responseBytes: number): number {
+  return isBuffered(routed, responseBytes) ? responseBytes : LARGE_RESPONSE_HTTP2_WINDOW_BYTES;
+}
+
+/** Keeps the window of a write's response narrow until the call has a slot. Rejects with GrpcError if the call ends first. */
+async function widenInsideGate({ call, request }: RoutedCall, response: StreamedResponse): Promise<void> {
+  const keptBytes = Math.min(response.totalMessageBytes, LARGE_RESPONSE_HTTP2_WINDOW_BYTES);
+  response.windowBytes = NARROW_WINDOW_BYTES;
+  await call.memory.enterGate({ keptBytes, chunkBytes: 0 }, NARROW_WINDOW_BYTES);
+  call.memory.reserveForProxiedResponse(keptBytes, request.length);
+  response.windowBytes = LARGE_RESPONSE_HTTP2_WINDOW_BYTES;
 }
 
 function isReadOnly({ route, kind, request }: RoutedCall): boolean {
@@ -119,7 +172,7 @@ async function streamResponseToClient(
     )
       throw ANSWER_LOST_ERROR;
     const request = atRevision(routed.request, revisionInResponseHeader(header));
-    const transfer = { shouldBuffer: () => false, usesDedicatedConnection: true };
+    const transfer = { shouldBuffer: () => false, connection: "dedicated" } as const;
     const { arriving: next, status } = await router.forward({ ...routed, request }, transfer);
     // The resent request asks for a specific revision, so it can fail with errors such as "compacted". The frontend
     // chose that revision, not the client, so tell the client only that the answer was lost.

@@ -87,23 +87,22 @@ export function etcdRoutes(
   });
   const grantLease: LeaseGrantSender = async (request, call) => {
     const routed = { route: routeOf(RPC.Lease.LeaseGrant), kind: "write", call, request } as const;
-    const reply = await router.forward(routed, { shouldBuffer: () => true, usesDedicatedConnection: false });
+    const reply = await router.forward(routed, { shouldBuffer: () => true, connection: "shared" });
     return reply.value ?? Promise.reject(errorOfFailedCall(reply, routed));
   };
   const relayUnary = (
     rpc: MethodDeclaration,
     kindOf: (request: Buffer) => LeaderCallKind,
   ): GrpcMethodImplementation => {
-    const route = routeOf(rpc);
+    const route = { ...routeOf(rpc), estimateResponseBytes: responseSizeEstimator(rpc) };
     const serve = (request: Buffer, call: ServerCall): void => {
       const routed = { route, kind: kindOf(request), call, request };
       if (rpc === RPC.Auth.Authenticate && request.length < CALL_OVERHEAD_BYTES)
         call.memory.releaseHandlerMemory();
       void relayAnswer(router, routed, (reply) => call.fail(errorOfFailedCall(reply, routed)));
     };
-    // This estimate is used to reserve memory for the response before the call is forwarded. The member will send its
-    // response whether or not the client can receive it.
-    return createUnaryMethod(serve, queue, responseSizeEstimator(rpc));
+    // The estimate reserves memory for the beginning of the response, which the member sends unasked.
+    return createUnaryMethod(serve, queue, route.estimateResponseBytes);
   };
   const routed = (rpc: MethodDeclaration): readonly ServedMethod[] => {
     const { path, frontend } = rpc;

@@ -8,6 +8,7 @@ import type { CallEnd } from "../net/grpc/client/client-call.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
+import type { ResponseSizeEstimator } from "../net/grpc/server/unary-method.ts";
 import { newRouterId } from "../routing/writes/grpc-link.ts";
 import {
   RetryIdAllocator,
@@ -54,6 +55,8 @@ export interface UnaryRoute {
   readonly classify: (answer: Buffer | null, end: CallEnd, address: string) => AttemptOutcome;
   /** Returns the request with the retry ids, if the method has fields for them. */
   readonly withRetryIds?: (request: Buffer, ids: RetryIds) => Buffer;
+  /** Returns 0 if the response to a request is small for certain. Without it, all responses are. */
+  readonly estimateResponseBytes?: ResponseSizeEstimator | null;
   readonly metadataFor?: ((call: ServerCall) => Metadata) | undefined;
 }
 

@@ -14,13 +14,15 @@ import type { MemberRpcClient } from "../routing/calls/server-clients.ts";
 export interface ResponseTransferPolicy {
   /** Returns whether a response of this size is buffered whole. Otherwise the caller gets a StreamedResponse. */
   readonly shouldBuffer: (byteLength: number) => boolean;
-  /** Whether the call gets a connection of its own, so that a slow client delays no other. */
-  readonly usesDedicatedConnection: boolean;
+  /**
+   * - "shared": the member sends up to 1 MiB at once, so a large response must be buffered or cancelled.
+   * - "narrow": the member sends only NARROW_WINDOW_BYTES until the frontend asks for more.
+   * - "dedicated": the call gets a connection of its own, so that a slow client delays no other.
+   */
+  readonly connection: "shared" | "narrow" | "dedicated";
 }
 
-/**
- * The flow-control window of a dedicated connection. It limits how much of a large response the frontend buffers.
- */
+/** The flow-control window of a streamed response that has a slot. It limits how much of it the frontend buffers. */
 export const LARGE_RESPONSE_HTTP2_WINDOW_BYTES = 1024 * 1024;
 
 const DEDICATED_CONNECTION_OPTIONS = {
@@ -53,6 +55,8 @@ export class StreamedResponse implements ResponseHandler {
   onRateLimitDelay: (() => void) | null = null;
   /** The size of the response message, or 0 until it is known. */
   totalMessageBytes = 0;
+  /** How far the member may send ahead of `chunks()`. */
+  windowBytes: number = LARGE_RESPONSE_HTTP2_WINDOW_BYTES;
   readonly #transfer: ResponseTransferPolicy;
   readonly #ownClient: GrpcClient | null;
   readonly #onResponse: ResponseCallback;
@@ -63,18 +67,20 @@ export class StreamedResponse implements ResponseHandler {
   #wakeReader: (() => void) | null = null;
 
   constructor(
-    { grpc, dialer, address }: MemberRpcClient,
+    member: MemberRpcClient,
     path: string,
     options: GrpcCallOptions,
     transfer: ResponseTransferPolicy,
     done: ResponseCallback,
   ) {
     this.#transfer = transfer;
-    this.#ownClient = transfer.usesDedicatedConnection
-      ? dialer.newClient(address, DEDICATED_CONNECTION_OPTIONS)
-      : null;
+    this.#ownClient =
+      transfer.connection === "dedicated"
+        ? member.dialer.newClient(member.address, DEDICATED_CONNECTION_OPTIONS)
+        : null;
     this.#onResponse = done;
-    this.upstreamCall = (this.#ownClient ?? grpc).call(path, options, this);
+    const client = this.#ownClient ?? (transfer.connection === "narrow" ? member.narrowGrpc : member.grpc);
+    this.upstreamCall = client.call(path, options, this);
   }
 
   /** The first bytes of the message. Read this before iterating over `chunks()`, which consumes them. */
@@ -90,7 +96,7 @@ export class StreamedResponse implements ResponseHandler {
     for (;;) {
       while (this.#chunks.length > 0) yield* this.#chunks.splice(0);
       if (this.#callOutcome !== null) break;
-      this.upstreamCall.replenishWindow();
+      this.upstreamCall.growWindowTo(this.windowBytes);
       const timer = setTimeout(() => this.upstreamCall.fail(RESPONSE_STALLED_ERROR), STALL_TIMEOUT_MS);
       await new Promise<void>((resolve) => (this.#wakeReader = resolve));
       clearTimeout(timer);
@@ -110,7 +116,9 @@ export class StreamedResponse implements ResponseHandler {
   }
 
   onRawBytes(bytes: Buffer): void {
-    this.#chunks.push(bytes);
+    // The bytes are a view of a whole read of the socket, which a slow client would keep in memory.
+    const mustCopy = this.#state === "passing" && this.#transfer.connection === "narrow";
+    this.#chunks.push(mustCopy ? Buffer.from(bytes) : bytes);
     this.#receivedBytes += bytes.length;
     if (
       this.#state === "beginning" &&
@@ -139,7 +147,10 @@ export class StreamedResponse implements ResponseHandler {
   #startBufferingOrStreaming(): void {
     this.#readLengthPrefix();
     this.#state = this.#transfer.shouldBuffer(this.totalMessageBytes) ? "gathering" : "passing";
-    if (this.#state === "gathering") return;
+    if (this.#state === "gathering")
+      return this.upstreamCall.growWindowTo(
+        LENGTH_PREFIX_BYTES + this.totalMessageBytes - this.#receivedBytes,
+      );
     // Drop the deadline, because the duration of a streamed response depends on how fast the client reads.
     this.upstreamCall.dropDeadline();
     this.#onResponse(this, CALL_END_WITHOUT_ERROR);

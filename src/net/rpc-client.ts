@@ -19,6 +19,9 @@ import { methodPathsWhere } from "./methods.ts";
 import type { Rpc } from "./wire/rpc.ts";
 import type { RpcTypes, ServiceRpcs, MessageToSend } from "./wire/wire.ts";
 
+/** A small answer fits into this window with its length prefix, and so needs no further round trip. */
+export const NARROW_WINDOW_BYTES = 33 * 1024;
+
 export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends RpcTypes<infer Request, unknown> ? MessageToSend<Request> : never;
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
@@ -54,6 +57,8 @@ export class RpcClient<S extends ServiceName> {
   /** The underlying client, so that other services can share its connection. */
   readonly grpc: GrpcClient;
   readonly #trafficCounters: TrafficCounters;
+  #narrowGrpc: GrpcClient | null = null;
+  #isClosed = false;
 
   /**
    * The credentials of `dialer` are attached to every call. `settings.pace` enables pacing of large requests
@@ -77,6 +82,16 @@ export class RpcClient<S extends ServiceName> {
       // Credentials are computed per connection, because a proof of the cluster secret is bound to the dialed address.
       metadata: dialer.credentials,
     });
+  }
+
+  /** A second connection, on which the server sends only `NARROW_WINDOW_BYTES` of a response until the caller asks for more. */
+  get narrowGrpc(): GrpcClient {
+    if (this.#isClosed) return this.grpc;
+    return (this.#narrowGrpc ??= this.dialer.newClient(this.address, {
+      maxMessageBytes: Infinity,
+      streamWindowBytes: NARROW_WINDOW_BYTES,
+      metadata: this.dialer.credentials,
+    }));
   }
 
   /**
@@ -164,7 +179,9 @@ export class RpcClient<S extends ServiceName> {
 
   /** Closes the client gracefully: calls in flight still complete. */
   close(): void {
+    this.#isClosed = true;
     this.grpc.close();
+    this.#narrowGrpc?.close();
   }
 
   #decodeResponse<R>(answer: Buffer, deserialize: (bytes: Buffer) => unknown): R | RaftKvError {

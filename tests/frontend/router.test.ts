@@ -433,8 +433,7 @@ describe("without asking a server", () => {
     const routing = new Routing();
     const call = { remainingMs: null, header: () => null };
     const routed = { route: {}, kind: "read", call, request: Buffer.alloc(bytes) } as unknown as RoutedCall;
-    const forward = () =>
-      routing.router.forward(routed, { shouldBuffer: () => true, usesDedicatedConnection: false });
+    const forward = () => routing.router.forward(routed, { shouldBuffer: () => true, connection: "shared" });
     const waiting = Array.from({ length: count }, forward);
     expect((await forward()).code).toBe("OVERLOADED");
     routing.routeTo(null);

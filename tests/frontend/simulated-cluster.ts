@@ -30,8 +30,11 @@ export const FRAGMENT_BYTES = 64 * 1024;
 const PATIENCE_MS = 20_000;
 const CONFIG = { ...defaultConfig(), baseAddress: "0.0.0.0", tokenLifetimeMs: TOKEN_LIFETIME_MS };
 
-/** Runs a story on a cluster that has a leader. */
-export function withCluster(story: (site: ClusterSite) => Promise<void>): Promise<void> {
+/** Runs a story on a cluster that has a leader. `budgetBytes` is the memory budget of each process. */
+export function withCluster(
+  story: (site: ClusterSite) => Promise<void>,
+  budgetBytes?: number,
+): Promise<void> {
   const drawn = settingsFromSeed(1);
   const begin = async (site: ClusterSite): Promise<void> => {
     for (const machine of site.machines) {
@@ -45,6 +48,7 @@ export function withCluster(story: (site: ClusterSite) => Promise<void>): Promis
   };
   return atSite(1, begin, {
     ...drawn,
+    tinyBudgetBytes: budgetBytes ?? drawn.tinyBudgetBytes,
     network: { ...drawn.network, latencyMinUs: 100, latencyMaxUs: 200 },
     disk: { ...drawn.disk, latencyMinUs: 300, latencyMaxUs: 300 },
     maxSegmentBytes: 16 * 1024 * 1024,

@@ -130,10 +130,13 @@ export class CallMemory {
     });
   }
 
-  /** Resolves when the call has a slot of this size. Rejects with GrpcError if the call ends first. */
-  async enterGate(size: SlotSize): Promise<void> {
+  /**
+   * Resolves when the call has a slot of this size. Rejects with GrpcError if the call ends first. `heldBytes` is what the
+   * call holds besides its request while it waits.
+   */
+  async enterGate(size: SlotSize, heldBytes: number = 0): Promise<void> {
     if (!this.tryEnterGate(size)) {
-      this.#makeWayForSmallCalls();
+      this.#makeWayForSmallCalls(heldBytes);
       await this.whenInsideGate();
     }
     if (this.#hasCallEnded) throw new GrpcError(STATUS.cancelled, "context canceled");
@@ -149,16 +152,16 @@ export class CallMemory {
   }
 
   /** Moves a call that waits at the gate out of the memory for running handlers, which small calls need too. */
-  #makeWayForSmallCalls(): void {
+  #makeWayForSmallCalls(heldBytes: number): void {
     const { handlerMemorySemaphore, maxBytes } = this.#stream.memory.budget;
-    this.#shrinkHandlerMemoryToRequest();
+    this.#shrinkHandlerMemoryToRequest(heldBytes);
     if (handlerMemorySemaphore.bytesExemptFromTotalLimit < SHARE_OF_CALLS_AT_GATE * maxBytes)
       this.#memoryReservedForHandler?.exemptFromTotalLimit();
   }
 
-  #shrinkHandlerMemoryToRequest(): void {
+  #shrinkHandlerMemoryToRequest(heldBytes: number = 0): void {
     this.#memoryReservedForHandler?.shrinkTo(
-      CALL_OVERHEAD_BYTES + RESULT_BYTES_PER_REQUEST_BYTE * this.#record.receivedBytes,
+      CALL_OVERHEAD_BYTES + RESULT_BYTES_PER_REQUEST_BYTE * this.#record.receivedBytes + heldBytes,
     );
   }
 
