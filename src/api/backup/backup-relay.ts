@@ -7,9 +7,10 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
 import { Download } from "../../net/grpc/client/download.ts";
 import { services } from "../../net/wire/definition.ts";
-import { snapshotWindowBytes } from "../../net/snapshot-window.ts";
+import { relayWindowBytes } from "../../net/snapshot-window.ts";
 import type { MemberRpcClient } from "../../routing/calls/server-clients.ts";
 import { callMemberOnBehalfOfClient } from "../call-as-client.ts";
+import { SNAPSHOT_CHUNK_BYTES } from "../calls/slots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
 /** The timeout for relaying a call that has no deadline. */
@@ -93,13 +94,14 @@ async function* relayTransfer(
   call: CallContext,
   signal: AbortSignal,
 ): AsyncGenerator<object> {
-  const windowBytes = snapshotWindowBytes();
-  const { address, dialer } = await findMember(
+  const { address, dialer, roundTripMs } = await findMember(
     current,
     args.to,
     call.remainingMs ?? DEFAULT_RELAY_TIMEOUT_MS,
   );
   if (signal.aborted) return;
+  const windowBytes = relayWindowBytes(roundTripMs);
+  call.memory.keepInsideGate(SNAPSHOT_CHUNK_BYTES + windowBytes);
   using cleanup = new DisposableStack();
   const client = dialer.newClient(address, {
     maxMessageBytes: Infinity,

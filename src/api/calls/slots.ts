@@ -10,7 +10,7 @@ import { slotForLeaseKeys, slotForLeaseList } from "../etcd/lease/list-size.ts";
 const MIB = 1024 * 1024;
 
 /** A chunk of a snapshot is held as it was read, and once more in its encoded response. */
-const SNAPSHOT_CHUNK_BYTES = 2 * MAX_LEGACY_OR_BACKUP_CHUNK_BYTES;
+export const SNAPSHOT_CHUNK_BYTES = 2 * MAX_LEGACY_OR_BACKUP_CHUNK_BYTES;
 
 /** HashKV sorts the keys that survived the last compaction. */
 const SORT_BYTES_PER_KEY = 16;
