@@ -10,8 +10,8 @@ import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { memoryShares } from "../../base/process/memory-shares.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
 
-/** The flow-control window: how many unread response bytes the server may send. */
-const HTTP2_WINDOW_BYTES = 256 * 1024;
+/** The flow-control window: how many unread bytes the server may send of a response that has no slot yet. */
+export const INITIAL_WINDOW_BYTES = 32 * 1024;
 
 /** An unused gRPC client is closed after this time to free its buffers. Its HTTP connection may stay open for minutes. */
 const IDLE_TIMEOUT_MS = 1000;
@@ -79,7 +79,7 @@ function returnToPool(origin: ByteStream, client: GrpcClient, clock: Clock): voi
 function newClient(origin: ByteStream, serve: (connection: ByteStream) => void): GrpcClient {
   return new GrpcClient("", {
     maxMessageBytes: Infinity,
-    streamWindowBytes: HTTP2_WINDOW_BYTES,
+    streamWindowBytes: INITIAL_WINDOW_BYTES,
     open: () => {
       const connection = createMemorySocketPair(origin);
       serve(connection.server);

@@ -13,7 +13,8 @@ import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { sharedConnectionLimit } from "../../net/grpc/server/connection-limit.ts";
 import { waitForEventLoopTurn } from "../../net/grpc/server/turn-queue.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
-import { jsonErrorResponse, jsonGateway } from "./json-gateway.ts";
+import { jsonErrorResponse } from "./json-errors.ts";
+import { jsonGateway } from "./json-gateway.ts";
 import {
   corsHeaders,
   violatesHostWhitelist,

@@ -11,13 +11,8 @@ import type protobuf from "protobufjs";
 import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
-import {
-  MemorySemaphore,
-  ClientMemoryQuota,
-  type MemoryReservation,
-} from "../../net/grpc/http2/memory-semaphore.ts";
 import { lengthPrefixOf } from "../../net/grpc/message.ts";
-import { GrpcError, isDataLoss, STATUS } from "../../net/grpc/status.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { METHODS } from "../../net/methods.ts";
@@ -27,11 +22,12 @@ import { jsonRequestTimeoutMs } from "./json-deadline.ts";
 import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponseConverter } from "./json-response.ts";
 import { isKeyCall, schemaWithTextKeys, statusOfKeyReply } from "./key-calls.ts";
-import { LongLineMemory } from "./long-line.ts";
+import { CLIENT_GONE_ERROR, GatewaySlots } from "./gateway-slots.ts";
+import { BodyLayout, JsonResponseBody } from "./json-body.ts";
+import { errorLine, httpStatusOf, jsonErrorResponse } from "./json-errors.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
 import { metadataOfJsonRequest } from "./json-metadata.ts";
-import { memoryShares } from "../../base/process/memory-shares.ts";
 
 /** Maps an HTTP path to its gRPC method, "package.Service/Method". */
 const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
@@ -40,56 +36,11 @@ const GRPC_METHOD_BY_HTTP_PATH: ReadonlyMap<string, string> = new Map(
   ),
 );
 
-/** Maps gRPC statuses to HTTP statuses, as in https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
-const HTTP_STATUS_BY_GRPC_CODE: ReadonlyMap<number, number> = new Map([
-  [STATUS.ok, 200],
-  [STATUS.cancelled, 499],
-  [STATUS.invalidArgument, 400],
-  [STATUS.deadlineExceeded, 504],
-  [STATUS.notFound, 404],
-  [STATUS.alreadyExists, 409],
-  [STATUS.permissionDenied, 403],
-  [STATUS.unauthenticated, 401],
-  [STATUS.resourceExhausted, 429],
-  [STATUS.failedPrecondition, 400],
-  [STATUS.aborted, 409],
-  [STATUS.outOfRange, 400],
-  [STATUS.unimplemented, 501],
-  [STATUS.unavailable, 503],
-]);
-
-/** The largest response that is sent without chunked transfer encoding. */
-const MAX_UNCHUNKED_BYTES = 512 * 1024;
-
-/**
- * The size of a large response's chunks, except the first chunk. It is small to save memory: with many concurrent
- * clients, larger chunks would live long enough to survive minor garbage collections.
- */
-const CHUNK_BYTES = 32 * 1024;
-
-/** The text around each response of a stream. */
-const LINE_START = '{"result":';
-const LINE_END = "}\n";
-
 /**
  * Spreads JSON decoding and encoding over event loop turns. Converting many large requests in one turn could delay
  * heartbeats and cause an election.
  */
 const jsonConversionQueue = new ProcessLocal(() => new FairScheduler());
-
-/** A call whose response may be large reserves this much of `responseMemorySemaphore`, until the response's first chunk is encoded. */
-const BYTES_RESERVED_PER_LARGE_RESPONSE = 1024 * 1024;
-/** Any other call that ends soon reserves this much, for the two ends of its connection in this process. */
-const BYTES_RESERVED_PER_CALL = 32 * 1024;
-const responseMemorySemaphore = new ProcessLocal(() => {
-  const { queueBytes } = memoryShares.get();
-  return new MemorySemaphore({
-    totalBytes: queueBytes,
-    perClientBytes: queueBytes / 2,
-    reservationTimeoutMs: 1000,
-  });
-});
-const memoryBudgetByConnection = new WeakMap<ByteStream, ClientMemoryQuota>();
 
 /** Cached protobuf method definitions, keyed by "package.Service/Method". */
 const methodDefinitionCache = new Map<string, protobuf.Method>();
@@ -116,38 +67,26 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
     if (request.method !== "POST")
       return jsonErrorResponse(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
     if (isKeyCall(method) && request.target.includes("?")) return jsonErrorResponse(QUERY_UNSUPPORTED_ERROR);
-    let claim: MemoryReservation | null = null;
+    const slots = new GatewaySlots(request);
+    request.responseEvents.once("close", () => slots.close());
     try {
-      const { mayHaveLargeResponse = false, mayBlockIndefinitely = false } = METHODS.get(`/${method}`) ?? {};
-      if (mayHaveLargeResponse)
-        claim = await reserveResponseMemory(request, BYTES_RESERVED_PER_LARGE_RESPONSE);
-      else if (!mayBlockIndefinitely) claim = await reserveResponseMemory(request, BYTES_RESERVED_PER_CALL);
-      return await callGrpcMethod(request, method, serve, () => claim?.release());
+      if (METHODS.get(`/${method}`)?.mayBlockIndefinitely !== true) await slots.enterForCall();
+      return await callGrpcMethod(request, method, serve, slots);
     } catch (error) {
+      slots.releaseResponse();
       if (error instanceof GrpcError) return jsonErrorResponse(error);
       throw error;
     } finally {
-      claim?.release();
+      slots.releaseCall();
     }
   };
-}
-
-/** Resolves when memory for the request's response has been reserved. */
-async function reserveResponseMemory({ connection }: HttpRequest, bytes: number): Promise<MemoryReservation> {
-  const share =
-    memoryBudgetByConnection.get(connection) ?? new ClientMemoryQuota(responseMemorySemaphore.get());
-  memoryBudgetByConnection.set(connection, share);
-  const granted = Promise.withResolvers<void>();
-  const claim = share.reserve(bytes, granted.resolve);
-  if (!claim.isGranted) await granted.promise;
-  return claim;
 }
 
 async function callGrpcMethod(
   request: HttpRequest,
   name: string,
   serve: (connection: ByteStream) => void,
-  onDelayed: () => void,
+  slots: GatewaySlots,
 ): Promise<Response> {
   const method = methodDefinitionCache.getOrInsertComputed(name, lookUpMethodDefinition);
   const { requestStream, responseStream } = method;
@@ -165,24 +104,22 @@ async function callGrpcMethod(
     jsonConversionQueue.get().clock,
   );
   const isStream = requestStream === true || responseStream === true;
-  const { beginChunk } = request;
-  const longLine =
-    isStream && beginChunk ? new LongLineMemory(request, jsonConversionQueue.get().clock) : null;
+  const layout = new BodyLayout(request, isStream, form);
   let status = 200;
-  const responses = new JsonResponseConverter(type, form, {
+  const responses: JsonResponseConverter = new JsonResponseConverter(type, form, {
     onNativeResponse: (reply) => {
       if (isKeyCall(name)) status = httpStatusOf(statusOfKeyReply(reply));
     },
     startCall: (handler) => client.call(`/${name}`, { timeoutMs, metadata }, handler),
     adjustBufferedBytes: request.chargeMemory,
-    onDelayedByRateLimit: onDelayed,
+    onDelayedByRateLimit: () => slots.releaseCall(),
     runOnScheduler: (work) => runOnScheduler(request, work),
-    ...(longLine && {
-      measuring: {
-        reserve: (bytes) => longLine.reserve(bytes),
-        onMeasured: (bytes) => beginChunk?.(LINE_START.length + bytes + LINE_END.length),
-      },
-    }),
+    admit: (bytes) => {
+      // The answer has come in time. How long it waits for memory, or for its client, does not count.
+      if (!isStream) responses.call.dropDeadline();
+      return slots.enterForResponse(layout.bytesToHold(bytes));
+    },
+    onMeasured: layout.onMeasured,
   });
   const close = (): void => {
     request.responseEvents.off("close", close);
@@ -196,7 +133,7 @@ async function callGrpcMethod(
   // their own timeout. `nc` half-closes right after its request, and still expects the response.
   const mayRunLong = timeoutMs !== Infinity || METHODS.get(`/${name}`)?.mayBlockIndefinitely === true;
   if (mayRunLong) request.onHangUp?.(close);
-  const body = new JsonResponseBody(responses, isStream, longLine, request.chargeMemory, close);
+  const body = new JsonResponseBody(responses, layout, slots, request, close);
   let first: Buffer | null;
   try {
     first = await body.readFirstChunk();
@@ -205,8 +142,7 @@ async function callGrpcMethod(
     if (isStream && error instanceof GrpcError) return jsonErrorResponse(error, errorLine(error));
     throw error;
   }
-  // The answer has come in time. How long the client takes to read it does not count.
-  if (!isStream) responses.call.dropDeadline();
+  slots.onPartWritten(first?.length ?? 0);
   const headers = { "content-type": "application/json" };
   if (isStream || responses.isMidMessage) {
     const chunks = new ReadableStream(body, { highWaterMark: 0 });
@@ -227,102 +163,7 @@ async function runOnScheduler<R>(request: HttpRequest, work: () => R): Promise<R
 }
 
 function throwIfDisconnected({ responseEvents }: HttpRequest): void {
-  if (responseEvents.destroyed) throw new GrpcError(STATUS.cancelled, "the client has given up");
-}
-
-/** The HTTP body of a call: one JSON response, or one line per response of a stream. */
-class JsonResponseBody {
-  readonly cancel: () => void;
-  readonly #converter: JsonResponseConverter;
-  readonly #isStreamingRpc: boolean;
-  readonly #longLine: LongLineMemory | null;
-  readonly #adjustBufferedBytes: (bytes: number) => void;
-  #firstChunk: Buffer | null = null;
-  /** Whether a response message has been sent only in part. */
-  #isMidMessage = false;
-  /**
-   * Set after a DATA_LOSS error has been written into the body. Status 200 has already been sent by then, so the next
-   * `pull` aborts the transfer to signal the failure.
-   */
-  #dataLossErrorSentInBody: GrpcError | null = null;
-
-  constructor(
-    responses: JsonResponseConverter,
-    isStream: boolean,
-    longLine: LongLineMemory | null,
-    hold: (bytes: number) => void,
-    cancel: () => void,
-  ) {
-    this.#converter = responses;
-    this.#isStreamingRpc = isStream;
-    this.#longLine = longLine;
-    this.#adjustBufferedBytes = hold;
-    this.cancel = cancel;
-  }
-
-  /** Resolves to the first chunk. Rejects with GrpcError. */
-  async readFirstChunk(): Promise<Buffer | null> {
-    return (this.#firstChunk = await this.#readNextChunk());
-  }
-
-  async pull(controller: ReadableStreamDefaultController<Uint8Array>): Promise<void> {
-    if (this.#dataLossErrorSentInBody !== null) throw this.#dataLossErrorSentInBody;
-    try {
-      const chunk = this.#firstChunk ?? (await this.#readNextChunk());
-      this.#firstChunk = null;
-      if (chunk === null) controller.close();
-      else controller.enqueue(chunk);
-    } catch (error) {
-      if (!(error instanceof GrpcError)) throw error;
-      if (this.#isMidMessage && isDataLoss(error)) {
-        this.#dataLossErrorSentInBody = error;
-        return controller.enqueue(Buffer.from(`\n${errorLine(error)}`));
-      }
-      if (this.#isMidMessage || !this.#isStreamingRpc) throw error;
-      controller.enqueue(Buffer.from(errorLine(error)));
-      controller.close();
-    }
-  }
-
-  get #maxChunkLength(): number {
-    if (this.#isMidMessage) return CHUNK_BYTES;
-    // A line of a stream is built whole, unless it is large. Its parts then form one HTTP chunk (long-line.ts).
-    if (this.#isStreamingRpc) return this.#converter.isLargeMessage ? CHUNK_BYTES : Infinity;
-    return MAX_UNCHUNKED_BYTES;
-  }
-
-  async #readNextChunk(): Promise<Buffer | null> {
-    const responses = this.#converter;
-    const parts: string[] = [];
-    let length = 0;
-    try {
-      do {
-        const chunk = await responses.nextJsonChunk();
-        if (chunk === null) {
-          this.cancel();
-          return null;
-        }
-        this.#adjustBufferedBytes(chunk.length);
-        length += chunk.length;
-        parts.push(chunk);
-      } while (responses.isMidMessage && length < this.#maxChunkLength);
-    } catch (error) {
-      this.cancel();
-      throw error;
-    } finally {
-      this.#adjustBufferedBytes(-length);
-    }
-    const wasCut = this.#isMidMessage;
-    this.#isMidMessage = responses.isMidMessage;
-    if (this.#isMidMessage) this.#longLine?.awaitReader();
-    else this.#longLine?.release();
-    if (this.#isStreamingRpc && !wasCut) parts.unshift(LINE_START);
-    if (this.#isStreamingRpc && !this.#isMidMessage) parts.push(LINE_END);
-    // Write the parts straight into the buffer, because joining them first would copy them twice.
-    const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + Buffer.byteLength(part), 0));
-    parts.reduce((at, part) => at + bytes.write(part, at), 0);
-    return bytes;
-  }
+  if (responseEvents.destroyed) throw CLIENT_GONE_ERROR;
 }
 
 /** Returns the protobuf definition of the method `name`, given as "package.Service/Method". */
@@ -355,25 +196,4 @@ function encodeGrpcRequests(
     if (error instanceof RaftKvError) throw new GrpcError(STATUS.invalidArgument, error.message);
     throw error;
   }
-}
-
-/** Returns an error as JSON, with the HTTP status that fits it. */
-export function jsonErrorResponse(error: GrpcError, text: string = errorToJson(error)): Response {
-  return new Response(text, {
-    status: httpStatusOf(error.status),
-    headers: { "content-type": "application/json" },
-  });
-}
-
-function httpStatusOf(grpcStatus: number): number {
-  return HTTP_STATUS_BY_GRPC_CODE.get(grpcStatus) ?? 500;
-}
-
-/** Formats an error as the final line of a streamed response. */
-function errorLine(error: GrpcError): string {
-  return `{"error":${errorToJson(error)}}\n`;
-}
-
-function errorToJson({ status, message }: GrpcError): string {
-  return JSON.stringify({ code: status, message });
 }

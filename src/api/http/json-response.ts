@@ -28,7 +28,10 @@ const NATIVE_API_JSON_OPTIONS: protobuf.IConversionOptions = {
 const BYTES_PER_STEP = 48 * 1024;
 
 /** The JSON of a larger response is never built whole. */
-const LARGE_MESSAGE_BYTES = 2 * 1024 * 1024;
+export const LARGE_MESSAGE_BYTES = 2 * 1024 * 1024;
+
+/** The flow-control window of a response that has been admitted. */
+export const ADMITTED_WINDOW_BYTES = 128 * 1024;
 
 /** The maximum size of a field's tag plus its varint value or length. */
 const MAX_FIELD_HEADER_BYTES = 15;
@@ -44,13 +47,13 @@ export interface JsonConverterOptions {
   readonly onNativeResponse?: (bytes: Buffer) => void;
   /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
   readonly runOnScheduler: <R>(work: () => R) => Promise<R>;
-  /** Set if the length of a large response's JSON must be known in advance. Such a response is held in memory whole. */
-  readonly measuring?: {
-    /** Resolves when a response of this size may be held. Its rejection ends the call. */
-    readonly reserve: (protobufBytes: number) => Promise<void>;
-    /** Called before the response's first JSON chunk. */
-    readonly onMeasured: (jsonBytes: number) => void;
-  };
+  /** Resolves when a response that takes several steps may be received. Its rejection ends the call. */
+  readonly admit: (protobufBytes: number) => Promise<void>;
+  /**
+   * Set if the length of a large response's JSON must be known in advance. Such a response is held in memory whole, and
+   * converted twice. This is called before its first JSON chunk.
+   */
+  readonly onMeasured?: ((jsonBytes: number) => void) | undefined;
 }
 
 export class JsonResponseConverter implements ResponseHandler {
@@ -64,6 +67,7 @@ export class JsonResponseConverter implements ResponseHandler {
   readonly #jsonChunks: AsyncGenerator<string, void>;
   readonly #received: ResponseBytes;
   #callOutcome: CallEnd | null = null;
+  #isAdmitted = false;
   #wakeReader = (): void => {};
 
   constructor(type: protobuf.Type, form: JsonDialect, parts: JsonConverterOptions) {
@@ -102,10 +106,13 @@ export class JsonResponseConverter implements ResponseHandler {
     const source = this.#received;
     while (await source.waitFor(1)) {
       const byteLength = (await source.take(LENGTH_PREFIX_BYTES)).readUInt32BE(1);
+      if (byteLength > BYTES_PER_STEP) await this.#options.admit(byteLength);
+      this.#isAdmitted = byteLength > BYTES_PER_STEP;
       // A response of RaftKV's own API (the "raft" dialect) is always converted whole. Its JSON includes default
       // values, so converting in parts would repeat every field in each part.
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
         const bytes = await source.take(byteLength);
+        this.#isAdmitted = false;
         if (this.#dialect === "raft") this.#options.onNativeResponse?.(bytes);
         yield await this.#encodeOnScheduler(bytes, () =>
           this.#dialect === "raft"
@@ -120,19 +127,19 @@ export class JsonResponseConverter implements ResponseHandler {
       yield "{";
       yield* this.#streamFieldsAsJson(source, type, byteLength);
       this.isMidMessage = false;
+      this.#isAdmitted = false;
       yield "}";
     }
   }
 
   async #measureIfRequired(type: protobuf.Type, byteLength: number): Promise<void> {
-    const { measuring } = this.#options;
-    if (measuring === undefined) return;
-    await measuring.reserve(byteLength);
+    const { onMeasured } = this.#options;
+    if (onMeasured === undefined) return;
     await this.#received.waitFor(byteLength);
     let jsonBytes = "{}".length;
     for await (const chunk of this.#streamFieldsAsJson(this.#received.fork(), type, byteLength))
       jsonBytes += Buffer.byteLength(chunk);
-    measuring.onMeasured(jsonBytes);
+    onMeasured(jsonBytes);
   }
 
   /** Yields the JSON members of a message, without the enclosing braces. */
@@ -184,7 +191,8 @@ export class JsonResponseConverter implements ResponseHandler {
   async #waitForMoreBytes(): Promise<boolean> {
     if (this.#callOutcome?.error) throw this.#callOutcome.error;
     if (this.#callOutcome !== null) return false;
-    this.call.replenishWindow();
+    if (this.#isAdmitted) this.call.growWindowTo(ADMITTED_WINDOW_BYTES);
+    else this.call.replenishWindow();
     await new Promise<void>((resolve) => (this.#wakeReader = resolve));
     return true;
   }

@@ -29,6 +29,7 @@ async function putWithDeadline(serve: (call: ServerCall) => void, onHangUp = (_l
     responseEvents: connection,
     onHangUp,
     chargeMemory: () => {},
+    abortUnread: () => {},
   });
 }
 

@@ -1,13 +1,10 @@
 /** A line of a JSON stream is one HTTP chunk, whatever its size. */
-import { afterEach, expect, spyOn, test } from "bun:test";
-import { EventEmitter, once } from "node:events";
+import { afterEach, expect, spyOn } from "bun:test";
+import { once } from "node:events";
 import { connect } from "node:net";
 import { jsonGateway } from "../../../src/api/http/json-gateway.ts";
-import { LongLineMemory, STALLED_READER_TIMEOUT_MS } from "../../../src/api/http/long-line.ts";
-import type { Clock } from "../../../src/base/clock.ts";
 import { memoryShares } from "../../../src/base/process/memory-shares.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
-import type { HttpRequest } from "../../../src/net/grpc/http1/http1.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { createStreamingMethod } from "../../../src/net/grpc/server/streaming-method.ts";
 import { longTest } from "../../long-test.ts";
@@ -81,33 +78,3 @@ longTest(
     expect(JSON.parse(await watch("1.0", [LARGE]))).toEqual(lineOf(LARGE));
   },
 );
-
-test("a client that stops reading a long line loses its connection, but only if another line waits", async () => {
-  const timers = new Set<() => void>();
-  const clock = {
-    setTimer(delayMs: number, action: () => void) {
-      expect(delayMs).toBe(STALLED_READER_TIMEOUT_MS);
-      timers.add(action);
-      return { cancel: () => timers.delete(action) };
-    },
-  } as unknown as Clock;
-  const passTimeout = (): void => Array.from(timers).forEach((action) => action());
-  const closed: string[] = [];
-  const newLine = (name: string): LongLineMemory => {
-    const responseEvents = new EventEmitter().once("close", () => closed.push(name));
-    const connection = { destroy: () => responseEvents.emit("close") };
-    return new LongLineMemory({ responseEvents, connection } as unknown as HttpRequest, clock);
-  };
-  const bytes = Math.floor(memoryShares.get().trafficBytes / 2);
-  const [stalled, waiting] = [newLine("stalled"), newLine("waiting")];
-
-  await stalled.reserve(bytes);
-  stalled.awaitReader();
-  passTimeout();
-  expect(closed).toEqual([]);
-  const reserved = waiting.reserve(bytes);
-  passTimeout();
-  await reserved;
-  waiting.release();
-  expect([closed, timers.size]).toEqual([["stalled"], 0]);
-});

@@ -65,6 +65,7 @@ test.each([
         connection,
         responseEvents: connection,
         chargeMemory() {},
+        abortUnread() {},
       });
       expect([response.status, response.headers.get("access-control-allow-origin")]).toEqual([
         status,

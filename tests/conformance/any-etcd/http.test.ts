@@ -259,6 +259,7 @@ test("P11: a server whose disk hangs is alive, but neither healthy nor ready", a
     connection,
     responseEvents: connection,
     chargeMemory() {},
+    abortUnread() {},
   };
   const targets = ["/health", "/readyz", "/livez", "/health?serializable=true"];
   const responses = await Promise.all(targets.map(async (target) => handle({ ...request, target })));
@@ -285,6 +286,7 @@ test("properties that every object has are not paths", async () => {
       connection,
       responseEvents: exchange,
       chargeMemory() {},
+      abortUnread() {},
     };
     expect([target, (await handle(request)).status]).toEqual([target, 404]);
   }
@@ -329,6 +331,7 @@ test("requests for metrics that arrive together are answered in separate turns o
     connection,
     responseEvents: connection,
     chargeMemory() {},
+    abortUnread() {},
   };
   await Promise.all([handle(request), handle(request)]);
   expect(events.slice(0, 3)).toEqual(["metrics", "turn", "metrics"]);

@@ -165,7 +165,9 @@ longTest("requests that arrive together do not delay everything else until all a
   let turns = 0;
   const timer = setInterval(() => (turns += 1), 0);
   await Promise.all(
-    Array.from({ length: 300 }, () => handle({ ...request, responseEvents: connection, chargeMemory() {} })),
+    Array.from({ length: 300 }, () =>
+      handle({ ...request, responseEvents: connection, chargeMemory() {}, abortUnread() {} }),
+    ),
   );
   clearInterval(timer);
   expect(turns).toBeGreaterThan(5);
@@ -384,6 +386,7 @@ test("a response counts as held by its client until it is encoded", async () => 
     connection,
     responseEvents: connection,
     chargeMemory: (bytes) => held.push(bytes),
+    abortUnread: () => {},
   });
   expect([held[0], held.reduce((sum, bytes) => sum + bytes)]).toEqual([frameMessage(response).length, 0]);
 });

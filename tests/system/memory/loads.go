@@ -49,6 +49,7 @@ var loads = map[string]func(*clients){
 	"swaps":             writes(50, 20, 20, &pb.PutRequest{Value: randomBytes[:300_000], PrevKv: true}),
 	"compressed-writes": writes(100, 2, 20, &pb.PutRequest{Value: make([]byte, megabyte)}, grpc.UseCompressor(gzip.Name)),
 	"transactions":      transactions,
+	"touches":           touches,
 	"new-keys":          newKeys,
 
 	"watches":        withWriter(watches(200, 1, 1, true)),
@@ -63,7 +64,8 @@ var loads = map[string]func(*clients){
 
 	"json-reads":   posts(200, "/v3/kv/range", `{"key":%q}`, largeKey),
 	"json-lists":   posts(30, "/v3/kv/range", `{"key":%q,"range_end":%q}`, listPrefix, etcd.GetPrefixRangeEnd(listPrefix)),
-	"json-writes":  posts(100, "/v3/kv/put", `{"key":%q,"value":%q}`, largeKey, randomText),
+	"json-writes":  posts(600, "/v3/kv/put", `{"key":%q,"value":%q}`, largeKey, randomText),
+	"json-swaps":   posts(200, "/v3/kv/put", `{"key":%q,"ignore_value":true,"prev_kv":true}`, largeKey),
 	"json-small":   posts(1000, "/v3/kv/put", `{"key":%q,"value":%q}`, temporaryPrefix+"json", "x"),
 	"json-watches": withWriter(posts(200, "/v3/watch", `{"create_request":{"key":%q}}`, largeKey)),
 
@@ -116,6 +118,15 @@ func writes(connections, callersEach, keys int, model *pb.PutRequest, options ..
 			return err
 		})
 	}
+}
+
+// touches are small puts that return the previous value of 1 MB.
+func touches(c *clients) {
+	request := &pb.PutRequest{Key: []byte(largeKey), IgnoreValue: true, PrevKv: true}
+	c.overGrpc(100, 20, func(connection *grpc.ClientConn, _ int) error {
+		_, err := pb.NewKVClient(connection).Put(c.running, request)
+		return err
+	})
 }
 
 // transactions are small requests that take long to apply, and have large answers.

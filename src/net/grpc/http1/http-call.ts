@@ -1,7 +1,7 @@
 /** Serves HTTP/2 requests that are not gRPC, such as those of browsers and health checks. */
 import { EventEmitter } from "node:events";
 import { CHUNK_OVERHEAD_BYTES, MAX_UNRESERVED_BODY_BYTES } from "./http1-request.ts";
-import { streamResponseBody, type HttpHandler } from "./http1.ts";
+import { streamResponseBody, UNREAD_RESPONSE_REASON, type HttpHandler } from "./http1.ts";
 import { ERROR_CODE, StreamError } from "../http2/frame.ts";
 import type { CacheableHeaders } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
@@ -109,6 +109,10 @@ export class HttpCall extends EventEmitter implements StreamListener {
       connection: this.#connection,
       responseEvents: this,
       chargeMemory: (bytes: number) => this.#stream.chargeMemory(bytes),
+      abortUnread: () => {
+        this.#stream.memory.reportRefusal(UNREAD_RESPONSE_REASON);
+        this.#stream.reset(ERROR_CODE.internal, UNREAD_RESPONSE_REASON);
+      },
     };
     const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;
     const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#httpHandler(request);

@@ -7,11 +7,11 @@ import {
   RequestReader,
   type Http1RequestHead,
 } from "./http1-request.ts";
+import { BodyBuffer } from "./body-buffer.ts";
 import { ChunkEncoder } from "./chunk-encoder.ts";
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
-import { letReceiveBufferGrow, limitSocketBuffers } from "../server/socket-buffers.ts";
 import { waitForEventLoopTurn } from "../server/turn-queue.ts";
 
 /** A request that is not gRPC. */
@@ -33,7 +33,12 @@ export interface HttpRequest extends Omit<Http1RequestHead, "isHttp10"> {
   readonly beginChunk?: (bytes: number) => void;
   /** Charges `bytes` to this request's memory account, or releases them if negative. */
   readonly chargeMemory: (bytes: number) => void;
+  /** Ends a response that its client does not read. In HTTP/1, that closes the connection. */
+  readonly abortUnread: () => void;
 }
+
+export const UNREAD_RESPONSE_REASON =
+  "the client did not read its answer, and other requests needed the memory";
 
 /**
  * Serves an HTTP request, and must not reject. A response with `transfer-encoding` is streamed chunk by chunk, possibly
@@ -45,8 +50,6 @@ export type HttpHandler = (request: HttpRequest) => Response | Promise<Response>
 const REQUEST_TIMEOUT_MS = 10_000;
 /** Fewer bytes do not count as progress. Otherwise a client could keep the memory for its body by sending single bytes. */
 const MIN_PROGRESS_BYTES = 16 * 1024;
-/** A body that is still arriving after this time may be limited by the socket's receive buffer. */
-const SLOW_BODY_MS = 200;
 
 /**
  * The keep-alive timeout. It is longer than the clients' idle timeouts, so that the server does not close a connection
@@ -93,8 +96,7 @@ export class Http1Connection {
   #bodyMemory: MemoryReservation | null = null;
   /** The bytes of the arriving request that have not counted as progress yet. */
   #bytesSinceProgress = 0;
-  #bodyGrantedAtMs = 0;
-  #isBufferGrowing = false;
+  readonly #bodyBuffer: BodyBuffer;
   #unsentBytes = 0;
   #isReadingPaused = false;
   #isWaitingForTurn = false;
@@ -106,6 +108,7 @@ export class Http1Connection {
   constructor(socket: ByteStream, options: Http1Options) {
     this.#socket = socket;
     this.#options = options;
+    this.#bodyBuffer = new BodyBuffer(socket, options.memoryAccount);
     socket.on("data", (bytes: Buffer) => this.receive(bytes));
     socket.on("drain", () => {
       options.memoryAccount.chargeUnsent(-this.#unsentBytes);
@@ -159,20 +162,8 @@ export class Http1Connection {
     if (this.#reader !== null && !isProgress) return;
     this.#bytesSinceProgress = 0;
     this.#options.setCloseTimeout(REQUEST_TIMEOUT_MS);
-    if (this.#reader !== null && this.#bodyMemory !== null) this.#widenBufferForSlowBody(this.#reader);
-  }
-
-  /** A fixed receive buffer lets a far client send only about 64 KiB in a round trip. The buffer then counts as its fair share. */
-  #widenBufferForSlowBody({ declaredBodyBytes }: RequestReader): void {
-    const isSlow = performance.now() - this.#bodyGrantedAtMs >= SLOW_BODY_MS;
-    if (
-      !isSlow ||
-      this.#isBufferGrowing ||
-      2 * declaredBodyBytes > this.#options.memoryAccount.fairShareBytes
-    )
-      return;
-    this.#isBufferGrowing = true;
-    letReceiveBufferGrow(this.#socket);
+    if (this.#reader !== null && this.#bodyMemory !== null)
+      this.#bodyBuffer.onBodyProgress(this.#reader.declaredBodyBytes);
   }
 
   /** Closes the connection as soon as no request is arriving or being answered. */
@@ -187,18 +178,20 @@ export class Http1Connection {
   #reserveBodyMemory({ declaredBodyBytes }: RequestReader): void {
     if (this.#bodyMemory !== null) return this.#bodyMemory.growTo(declaredBodyBytes);
     const { memoryAccount, setCloseTimeout } = this.#options;
-    this.#bodyGrantedAtMs = performance.now();
+    const beginBody = (): void => {
+      this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
+      if (!this.#hasEnded) this.#bodyBuffer.onBodyGranted(declaredBodyBytes);
+    };
     this.#bodyMemory = memoryAccount.httpBodyMemory.reserve(declaredBodyBytes, () => {
-      this.#bodyGrantedAtMs = performance.now();
       if (this.#reader !== null) {
         setCloseTimeout(REQUEST_TIMEOUT_MS);
-        this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
+        beginBody();
       }
       this.#onBodyMemoryGranted?.();
       this.#pauseOrResumeReading();
     });
-    if (this.#bodyMemory.isGranted)
-      return this.#refuseIfMemoryIsSpent(memoryAccount.reasonToRefuseUpload(declaredBodyBytes));
+    if (this.#bodyMemory.isGranted) return beginBody();
+    this.#bodyBuffer.onBodyWaiting();
     setCloseTimeout(null);
     this.#pauseOrResumeReading();
     // The rest of the body waits in the socket's buffer, which cgroup v2 counts against the memory limit. Ask for room
@@ -219,9 +212,7 @@ export class Http1Connection {
   #releaseBodyMemory(): void {
     this.#bodyMemory?.release();
     this.#bodyMemory = null;
-    if (this.#isBufferGrowing && !this.#socket.destroyed)
-      limitSocketBuffers(this.#socket, this.#options.memoryAccount.budget);
-    this.#isBufferGrowing = false;
+    this.#bodyBuffer.onBodyReleased();
     this.#onBodyMemoryGranted?.();
     this.#pauseOrResumeReading();
   }
@@ -294,6 +285,7 @@ export class Http1Connection {
       onHangUp,
       ...(!head.isHttp10 && { beginChunk: (bytes: number) => exchange.chunks.begin(bytes) }),
       chargeMemory: hold,
+      abortUnread: () => memoryAccount.closeConnection(UNREAD_RESPONSE_REASON),
     };
     const response = await handleRequest(request);
     this.#releaseBodyMemory();
@@ -331,7 +323,7 @@ export class Http1Connection {
     const wantsMore = head.isHttp10
       ? headerHasToken(head, "connection", "keep-alive") && !isOpenEnded
       : !headerHasToken(head, "connection", "close");
-    const keepsAlive = wantsMore && !this.#isDraining;
+    const keepsAlive = wantsMore && !this.#isDraining && !this.#bodyBuffer.isOversized;
     const connection = `connection: ${keepsAlive ? "keep-alive" : "close"}`;
     if (!isOpenEnded) {
       const body = Buffer.from(await response.arrayBuffer());

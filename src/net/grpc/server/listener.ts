@@ -4,6 +4,8 @@ import { describeError, errnoOf, isUnsupportedSyscallError, RaftKvError } from "
 import { INHERITED_UMASK } from "../../../base/process/umask.ts";
 import type { PortAdmissionControl } from "./connection-limit.ts";
 import { withReverseConnections } from "./offered-connection.ts";
+import { beginWithSmallReceiveBuffers } from "./socket-buffers.ts";
+import type { MemoryBudget } from "../http2/memory-budget.ts";
 import { isSocketPath, listenTcp, type ByteStream } from "../tcp-socket.ts";
 import { listenTls, type ServerTls } from "../tls/tls-port.ts";
 
@@ -11,6 +13,7 @@ import { listenTls, type ServerTls } from "../tls/tls-port.ts";
 export class SocketListener {
   readonly #admissionControl: PortAdmissionControl;
   readonly #tls: ServerTls | null;
+  readonly #budget: MemoryBudget;
   readonly #onConnection: (socket: ByteStream) => void;
   readonly #listeningSockets: TCPSocketListener[] = [];
   readonly #sockets = new Set<ByteStream>();
@@ -18,10 +21,12 @@ export class SocketListener {
   constructor(
     admission: PortAdmissionControl,
     tls: ServerTls | null,
+    budget: MemoryBudget,
     onConnection: (socket: ByteStream) => void,
   ) {
     this.#admissionControl = admission;
     this.#tls = tls;
+    this.#budget = budget;
     this.#onConnection = onConnection;
   }
 
@@ -40,7 +45,14 @@ export class SocketListener {
         const listener = this.#open(host, chosen);
         this.#listeningSockets.push(listener);
         if (isSocketPath(host)) applyUmask(host);
-        else chosen = listener.port;
+        else {
+          chosen = listener.port;
+          // Bun's types lack this property.
+          beginWithSmallReceiveBuffers(
+            { descriptor: (listener as { readonly fd?: number }).fd },
+            this.#budget,
+          );
+        }
       } catch (error) {
         if (position > 0 && (port === 0 || !isAddressInUse(error))) continue;
         this.close();

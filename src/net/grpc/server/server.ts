@@ -119,10 +119,15 @@ export class GrpcServer {
     this.#admissionControl = new PortAdmissionControl(limit, (socket, reason) =>
       this.#reportRefused(socket, reason),
     );
-    this.#listener = new SocketListener(this.#admissionControl, options.tls ?? null, (socket) => {
-      options.onAccepted?.(socket);
-      this.#serve(socket, this.#defersHandshake);
-    });
+    this.#listener = new SocketListener(
+      this.#admissionControl,
+      options.tls ?? null,
+      this.#memoryBudget,
+      (socket) => {
+        options.onAccepted?.(socket);
+        this.#serve(socket, this.#defersHandshake);
+      },
+    );
   }
 
   /** The memory currently charged to all connections. */

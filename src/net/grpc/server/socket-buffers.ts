@@ -7,7 +7,8 @@ import { DEFAULT_BUDGET_BYTES, type MemoryBudget } from "../http2/memory-budget.
 import type { ByteStream } from "../tcp-socket.ts";
 
 type SocketOption = readonly [level: number, name: number];
-type SetOption = (descriptor: number, option: SocketOption, value: number) => void;
+type SetOption = (descriptor: number, option: SocketOption, value: number) => boolean;
+type KernelSocket = Pick<ByteStream, "descriptor">;
 
 /** Limits the bytes that wait to be sent. Those on their way do not count, so a distant client is not slowed down. */
 const TCP_NOTSENT_LOWAT: SocketOption = [6, 25];
@@ -18,7 +19,34 @@ const LOCKED_BUFFERS = { none: 0, receive: 2 };
 
 const SO_RCVLOWAT: SocketOption = [1, 18];
 
+const SO_RCVBUF: SocketOption = [1, 8];
+const TCP_WINDOW_CLAMP: SocketOption = [6, 10];
+const MAX_TCP_WINDOW_BYTES = 2 ** 30;
+
+/** The receive buffer of a new connection within a small budget. */
+export const SMALL_RECEIVE_BUFFER_BYTES = 32 * 1024;
+/** Linux's default. About half of a buffer is for its bookkeeping. */
+export const USUAL_RECEIVE_BUFFER_BYTES = 128 * 1024;
+
 let setOption: SetOption | null = null;
+
+export function hasFixedReceiveBuffers(budget: MemoryBudget): boolean {
+  return budget.maxBytes < DEFAULT_BUDGET_BYTES;
+}
+
+/**
+ * Makes the connections of a listening socket begin with a small receive buffer. HTTP/1 has no flow control, so each
+ * client with a large request fills its buffer, even before its connection is accepted, and after it was refused.
+ */
+export function beginWithSmallReceiveBuffers(listener: KernelSocket, budget: MemoryBudget): void {
+  // Without SO_BUF_LOCK, the buffers could never grow again.
+  if (!hasFixedReceiveBuffers(budget) || !set(listener, SO_BUF_LOCK, LOCKED_BUFFERS.none)) return;
+  // Linux doubles the value.
+  set(listener, SO_RCVBUF, SMALL_RECEIVE_BUFFER_BYTES / 2);
+  // The handshake would otherwise choose a window scale that limits the connection to 64 KiB for good.
+  set(listener, SO_BUF_LOCK, LOCKED_BUFFERS.none);
+  set(listener, TCP_WINDOW_CLAMP, MAX_TCP_WINDOW_BYTES);
+}
 
 /**
  * Call this before the first read, which enlarges the receive buffer. Shrinking it afterwards would drop packets that
@@ -26,12 +54,20 @@ let setOption: SetOption | null = null;
  */
 export function limitSocketBuffers(socket: ByteStream, budget: MemoryBudget): void {
   set(socket, TCP_NOTSENT_LOWAT, budget.maxUnsentBytesPerSocket);
-  if (budget.maxBytes < DEFAULT_BUDGET_BYTES) set(socket, SO_BUF_LOCK, LOCKED_BUFFERS.receive);
+  if (hasFixedReceiveBuffers(budget)) fixReceiveBuffer(socket);
 }
 
-/** Call this if something else limits what arrives: HTTP/2's flow control, or the memory reserved for a body. */
+export function fixReceiveBuffer(socket: ByteStream): void {
+  set(socket, SO_BUF_LOCK, LOCKED_BUFFERS.receive);
+}
+
+/**
+ * Gives the receive buffer at least its usual size, and lets it grow. Call this if something else limits what arrives:
+ * HTTP/2's flow control, or the memory reserved for a body.
+ */
 export function letReceiveBufferGrow(socket: ByteStream): void {
   set(socket, SO_BUF_LOCK, LOCKED_BUFFERS.none);
+  growReceiveBufferTo(socket, USUAL_RECEIVE_BUFFER_BYTES / 2);
 }
 
 /**
@@ -44,10 +80,11 @@ export function growReceiveBufferTo(socket: ByteStream, bytes: number): void {
   set(socket, SO_RCVLOWAT, 1);
 }
 
-function set({ descriptor }: ByteStream, option: SocketOption, value: number): void {
-  if (descriptor === undefined || process.platform !== "linux") return;
+/** Returns whether the option was set. */
+function set({ descriptor }: KernelSocket, option: SocketOption, value: number): boolean {
+  if (descriptor === undefined || process.platform !== "linux") return false;
   setOption ??= loadSetOption();
-  setOption(descriptor, option, value);
+  return setOption(descriptor, option, value);
 }
 
 function loadSetOption(): SetOption {
@@ -57,9 +94,9 @@ function loadSetOption(): SetOption {
       setsockopt: { args: ["i32", "i32", "i32", "ptr", "u32"], returns: "i32" },
     }).symbols;
     // A socket works without the option. The call fails if the socket is closed, or is a Unix socket, whose buffers do not grow.
-    return (descriptor, option, value) => void setsockopt(descriptor, ...option, Int32Array.of(value), 4);
+    return (descriptor, option, value) => setsockopt(descriptor, ...option, Int32Array.of(value), 4) === 0;
   } catch {
     // The JIT build cannot call C without executable memory. Only the aot build promises to stay within its limit.
-    return () => {};
+    return () => false;
   }
 }

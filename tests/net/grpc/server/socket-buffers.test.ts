@@ -2,11 +2,12 @@
 import { dlopen } from "bun:ffi";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
-import { connect } from "node:net";
+import { connect, type Socket } from "node:net";
 import { release } from "node:os";
 import { afterEach, expect } from "bun:test";
 import { createCa, createCertificate } from "../../../../src/cli/shared/certificates.ts";
 import { openTls } from "../../../../src/net/grpc/client/client-socket.ts";
+import type { HttpHandler } from "../../../../src/net/grpc/http1/http1.ts";
 import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 import { SETTING_ID } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
@@ -97,6 +98,54 @@ test("the kernel holds little of the HTTP/1 requests that the server does not re
   expect(kernelView(port, "server").receiveBytes).toBeLessThan(MAX_KERNEL_BYTES);
 });
 
+/** Returns the bytes that wait in the kernel for each connection of the server at `port`. */
+function queuedBytesAt(port: number): readonly number[] {
+  const address = `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`;
+  return readFileSync("/proc/net/tcp", "latin1")
+    .split("\n")
+    .map((line) => line.trim().split(/\s+/))
+    .filter(([, local, , state]) => state === "01" && local === address)
+    .map(([, , , , queues = ""]) => Number.parseInt(queues.split(":")[1] ?? "", 16));
+}
+
+async function listen(http: HttpHandler, memoryBudget: MemoryBudget): Promise<number> {
+  const server = new GrpcServer({ ...serverOptions(), http, memoryBudget });
+  onCleanUp(() => server.close(0));
+  return server.listen(["127.0.0.1"], await freePorts(1));
+}
+
+const UPLOAD = Buffer.from(`POST / HTTP/1.1\r\ncontent-length: ${MIB}\r\n\r\n${"x".repeat(MIB)}`);
+
+function upload(port: number): Socket {
+  const socket = connect(port, "127.0.0.1").on("error", () => {});
+  onCleanUp(() => socket.destroy());
+  socket.write(UPLOAD);
+  return socket;
+}
+
+test("I3: the kernel holds little of the large HTTP/1 bodies that wait", async () => {
+  const budget = smallBudget();
+  budget.httpBodyMemory.scheduleTimeoutCheck = () => {};
+  const port = await listen(() => new Promise<Response>(() => {}), budget);
+  for (let n = 0; n < 32; n++) upload(port);
+  await waitFor("30 bodies wait", () => budget.httpBodyMemory.waitingReservationCount === 30);
+  const queued = await waitFor("they have filled their buffers", () => {
+    const waiting = queuedBytesAt(port).filter((bytes) => bytes > 0);
+    return waiting.length === 30 && waiting;
+  });
+  expect(Math.max(...queued)).toBeLessThanOrEqual(32 * 1024);
+});
+
+test.each([
+  [1, "keep-alive"],
+  [100, "close"],
+])("among %d connections, one whose buffer has grown for a body is told %s", async (count, header) => {
+  const budget = smallBudget();
+  for (let n = 1; n < count; n++) budget.openAccount(() => {});
+  const [answer] = await once(upload(await listen(() => new Response(), budget)), "data");
+  expect(String(answer)).toContain(`connection: ${header}`);
+});
+
 function describeReceiveBuffer({ descriptor = -1 }: ByteStream) {
   const [SOL_SOCKET, SO_BUF_LOCK] = [1, 72];
   const libc = dlopen("libc.so.6", {
@@ -107,6 +156,22 @@ function describeReceiveBuffer({ descriptor = -1 }: ByteStream) {
   libc.close();
   return { 0: "grows", 2: "fixed" }[locks[0] ?? -1] ?? "unknown";
 }
+
+test("a connection that begins with a small buffer can still open a window of several megabytes", async () => {
+  const [IPPROTO_TCP, TCP_INFO, WINDOW_SCALES_OFFSET] = [6, 11, 6];
+  const reportWindowScale: HttpHandler = ({ connection: { descriptor = -1 } }) => {
+    const libc = dlopen("libc.so.6", {
+      getsockopt: { args: ["i32", "i32", "i32", "ptr", "ptr"], returns: "i32" },
+    });
+    const info = new Uint8Array(8);
+    libc.symbols.getsockopt(descriptor, IPPROTO_TCP, TCP_INFO, info, Uint32Array.of(info.length));
+    libc.close();
+    return Response.json((info[WINDOW_SCALES_OFFSET] ?? 0) >> 4);
+  };
+  const scaleWithin = async (budget: MemoryBudget) =>
+    (await fetch(`http://127.0.0.1:${await listen(reportWindowScale, budget)}`)).json();
+  expect(await scaleWithin(smallBudget())).toBe(await scaleWithin(new MemoryBudget(512 * MIB)));
+});
 
 test("only HTTP/1 within a small budget has a fixed receive buffer, with and without TLS", async () => {
   await using directory = await temporaryDirectory();
