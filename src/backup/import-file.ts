@@ -1,5 +1,5 @@
 /**
- * Streams the input file of `raftkv import`, and splits it into key-value records (records.ts). The file has one record on
+ * Streams the input file of `raftkv import` or `apply`, and splits it into key-value records (records.ts). The file has one record on
  * each line, or else consists of any number of the following JSON values, with any white space:
  *
  *   {"header":{…},"kvs":[RECORD,…],"count":2}   etcdctl get -w json
@@ -8,9 +8,10 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { getBOMEncoding } from "../base/text-encoding.ts";
+import { MAX_TTL_SECONDS } from "../engine/kv/leases.ts";
 import { JsonCursor } from "./json-cursor.ts";
 import { readJsonLines } from "./json-lines.ts";
-import { decodeImportRecord, type ImportLine } from "./records.ts";
+import { decodeImportRecord, LineError, type ImportLine } from "./records.ts";
 
 /** How much of the file's start is examined to detect its format: enough for the first field name of a JSON object. */
 const FORMAT_DETECTION_BYTES = 128;
@@ -18,32 +19,64 @@ const ETCD_RESPONSE_START_PATTERN = /^\s*\{\s*"(?:header|kvs|count|more)"/;
 const JSON_DOCUMENT_START_PATTERN = /^\s*(?:\[|\{\s*\n)/;
 const UTF8_BOM_BYTES = 3;
 
+/** `lacksKeys` is set if the file itself says that it has only some of the keys. */
+type Warn = (warning: string, lacksKeys?: boolean) => void;
+
 /**
  * Yields the file's records in order, in batches. At the end, calls `warn` about data that could not be imported, such
  * as Consul's flags. Throws LineError for an invalid record.
  */
 export async function* readImportFile(
   file: AsyncIterable<Uint8Array>,
-  warn: (warning: string) => void,
+  warn: Warn,
 ): AsyncGenerator<readonly ImportLine[]> {
   const { head, chunks } = await peekStreamStart(transcodeToUtf8(file));
   const isLines = ![ETCD_RESPONSE_START_PATTERN, JSON_DOCUMENT_START_PATTERN].some((form) =>
     form.test(head.toString()),
   );
   let flagged = 0;
+  const values = new ValuePresence();
   for await (const lines of isLines
     ? readJsonLines(chunks)
     : readTopLevelValues(new JsonCursor(chunks), warn)) {
+    for (const line of lines) requireWritable(line);
+    values.note(lines);
     flagged += lines.filter(({ hasConsulFlags }) => hasConsulFlags === true).length;
     yield lines;
   }
+  values.requireSome();
   if (flagged > 0) warn(`keys whose Consul flags were dropped: ${flagged}`);
 }
 
-async function* readTopLevelValues(
-  cursor: JsonCursor,
-  warn: (warning: string) => void,
-): AsyncGenerator<readonly ImportLine[]> {
+function requireWritable(line: ImportLine): void {
+  if (line.key === "") throw new LineError(line, 'the field "key" is empty: a key needs at least one byte');
+  if ((line.ttl ?? 0) > MAX_TTL_SECONDS)
+    throw new LineError(line, `the field "ttl" is ${line.ttl}: expected at most ${MAX_TTL_SECONDS} seconds`);
+}
+
+/** Recognizes a dump of keys without values. etcd also omits an empty value, so only the whole dump tells. */
+class ValuePresence {
+  #firstWithoutValue: ImportLine | undefined;
+  #hasSeenValue = false;
+
+  note(lines: readonly ImportLine[]): void {
+    // A key with a lease is never written, and that of a lock has no value.
+    this.#firstWithoutValue ??= lines.find(
+      (line) => line.lacksValue === true && line.hasLeaseWithoutTtl !== true,
+    );
+    this.#hasSeenValue ||= lines.some(({ lacksValue }) => lacksValue !== true);
+  }
+
+  requireSome(): void {
+    if (this.#hasSeenValue || this.#firstWithoutValue === undefined) return;
+    throw new LineError(
+      this.#firstWithoutValue,
+      'no key has a value, as in the output of --keys-only. If all values are really empty, use "raftkv export --prefix"',
+    );
+  }
+}
+
+async function* readTopLevelValues(cursor: JsonCursor, warn: Warn): AsyncGenerator<readonly ImportLine[]> {
   for (
     let head = await cursor.skipWhitespaceAndPeek(FORMAT_DETECTION_BYTES);
     head !== "";
@@ -55,11 +88,9 @@ async function* readTopLevelValues(
   }
 }
 
-async function* readEtcdResponse(
-  cursor: JsonCursor,
-  warn: (warning: string) => void,
-): AsyncGenerator<readonly ImportLine[]> {
-  let [found, counted, hasValues] = [0, 0, false];
+async function* readEtcdResponse(cursor: JsonCursor, warn: Warn): AsyncGenerator<readonly ImportLine[]> {
+  let [found, counted] = [0, 0];
+  const values = new ValuePresence();
   await cursor.expect("{");
   do {
     const { value: name } = await cursor.readValue();
@@ -67,14 +98,14 @@ async function* readEtcdResponse(
     if (name === "kvs") {
       for await (const lines of readArray(cursor, name)) {
         found += lines.length;
-        hasValues ||= lines.some(({ value }) => value !== "");
+        values.note(lines);
         yield lines;
       }
     } else if (name === "count") counted = Number((await cursor.readValue(name)).value);
     else await cursor.readValue();
   } while ((await cursor.expect(",", "}")) === ",");
-  if (found > 0 && !hasValues) warn("all values are empty, as in the output of --keys-only");
-  if (counted > found) warn(`the file has only ${found} of the ${counted} keys that etcd has counted`);
+  values.requireSome();
+  if (counted > found) warn(`the file has only ${found} of the ${counted} keys that etcd has counted`, true);
 }
 
 async function* readArray(cursor: JsonCursor, name: string): AsyncGenerator<readonly ImportLine[]> {

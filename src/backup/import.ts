@@ -6,11 +6,13 @@ import { encodeWrite } from "../engine/kv/commands/write-codec.ts";
 import { MAX_RESPONSE_BYTES_KEPT_FOR_RETRY } from "../engine/kv/log-rules.ts";
 import { collectGarbageIfDue } from "./garbage.ts";
 import { sizeOfLine, type CheckedImport } from "./import-check.ts";
+import type { LivingLeases } from "./living-leases.ts";
 import { LineError, type ImportLine } from "./records.ts";
 
 interface Clients {
   readonly etcd: EtcdClient;
   readonly frontend: FrontendClient;
+  readonly leases: LivingLeases;
 }
 
 /** The lines of an import file that are written in one RPC. */
@@ -42,6 +44,8 @@ const OVERLOAD_RETRY_DELAY_MS = 100;
  * If a key occurs twice, its last line wins. Concurrent batches may be applied in any order, so a batch waits while an
  * in-flight batch has one of its keys.
  *
+ * Keys that another client holds with a lease are skipped. They are looked up just before each write.
+ *
  * Only the cluster knows its size limit. So a large line is written first: if the cluster refuses it, nothing has changed.
  *
  * On failure, waits for all in-flight calls. Then rejects with LineError if one line was the cause, or else with
@@ -58,8 +62,11 @@ export async function importLines(
   const errors: unknown[] = [];
   const put = async (lines: readonly ImportLine[], isPlain: boolean): Promise<void> => {
     try {
-      await retryWhileOverloaded(() => importLinesAtomically(lines, isPlain, clients), timeoutMs);
-      onImported((imported += lines.length));
+      await retryWhileOverloaded(async () => {
+        const free = await clients.leases.withoutHeldKeys(lines);
+        if (free.length > 0) await importLinesAtomically(free, isPlain, clients);
+        onImported((imported += free.length));
+      }, timeoutMs);
     } catch (error) {
       const [first, second] = lines;
       if (!(error instanceof RaftKvError) || error.code !== "invalidArgument" || first === undefined)
@@ -160,12 +167,13 @@ async function retryWhileOverloaded(call: () => Promise<void>, timeoutMs: number
 async function importLinesAtomically(
   lines: readonly ImportLine[],
   isPlain: boolean,
-  { etcd, frontend }: Clients,
+  { etcd, frontend, leases }: Clients,
 ): Promise<void> {
   if (isPlain && lines.length > 1)
     return void (await frontend.call("PutMany", { writes: lines.map(encodeWrite) }));
   const ttl = lines[0]?.ttl ?? null;
   const lease = ttl === null ? {} : { lease: (await etcd.call("Lease/LeaseGrant", { TTL: ttl })).ID };
+  if (lease.lease !== undefined) leases.ownLeases.add(BigInt(lease.lease));
   // Keep only the last value of each key, because a transaction rejects duplicate keys.
   const values = new Map(lines.map(({ key, value }) => [key, value]));
   const puts = Array.from(values, ([key, value]) => ({

@@ -18,6 +18,8 @@ export interface KeyValueRecord extends KeyValueToPut {
   readonly ttl: number | null;
   /** Set if the key had a lease whose TTL the record lacks, as in the output of etcdctl or of `raftkv list`. */
   readonly hasLeaseWithoutTtl?: boolean;
+  /** Set if a record of etcd has no value, which is either empty or was not asked for. */
+  readonly lacksValue?: boolean;
   /** Set if the key had flags in Consul. They are dropped, because RaftKV has no equivalent. */
   readonly hasConsulFlags?: boolean;
 }
@@ -111,6 +113,7 @@ function decodeEtcdRecord({ key, value, lease }: Fields, place: RecordLocation):
     key: decodeBase64Field(place, "key", key),
     value: decodeBase64Field(place, "value", value ?? ""),
     ttl: null,
+    ...((value ?? null) === null && { lacksValue: true }),
   };
   return namesLease(lease) ? { ...content, hasLeaseWithoutTtl: true } : content;
 }

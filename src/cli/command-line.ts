@@ -67,6 +67,7 @@ import { topCommand } from "./commands/cluster/top.ts";
 import { statusCommand } from "./commands/cluster/status.ts";
 import { stopServerCommand } from "./commands/cluster/stop-server.ts";
 import { transferLeadershipCommand } from "./commands/cluster/transfer-leadership.ts";
+import { applyCommand } from "./commands/keys/apply.ts";
 import { undoCommand } from "./commands/keys/undo.ts";
 import {
   userAddCommand,
@@ -101,6 +102,7 @@ export const COMMAND_GROUPS: CommandGroups = {
     duCommand,
     watchCommand,
     historyCommand,
+    applyCommand,
     undoCommand,
     lockCommand,
     importCommand,

@@ -75,12 +75,20 @@ test("an empty store is no error, and a part of a store gets a warning", async (
   }
   const { warnings } = await read(ETCD.replace('"count":3', '"more":true,"count":9'));
   expect(warnings).toContain("the file has only 3 of the 9 keys that etcd has counted");
-  const keysOnly = await read(ETCD.replaceAll(/,"value":"[^"]*"/g, ""));
-  expect(keysOnly.warnings).toContain("all values are empty, as in the output of --keys-only");
+});
+
+test("I2: a dump without any value is refused in every form, and one empty value or a lock is not", async () => {
+  const keysOnly = ETCD.replaceAll(/,"value":"[^"]*"/g, "");
+  const { kvs } = JSON.parse(keysOnly) as { kvs: object[] };
+  const lines = kvs.map((each) => JSON.stringify(each)).join("\n");
+  for (const text of [keysOnly, ETCD + keysOnly, JSON.stringify(kvs), lines])
+    expect((await read(text)).error).toContain("no key has a value, as in the output of --keys-only");
+  for (const text of [ETCD.replace(/,"value":"[^"]*"/, ""), '{"key":"YQ==","mod_revision":2,"lease":7}'])
+    expect((await read(text)).error).toBeNull();
 });
 
 test("I1: keys with the punctuation of JSON arrive unchanged, in chunks of any size", async () => {
-  const key = fc.string({ unit: fc.constantFrom(...'"\\{}[],: \na') });
+  const key = fc.string({ minLength: 1, unit: fc.constantFrom(...'"\\{}[],: \na') });
   await fc.assert(
     fc.property(fc.array(key), fc.integer({ min: 1, max: 200 }), async (keys, chunkBytes) => {
       const text = JSON.stringify(keys.map((each) => ({ key: each, flags: 0, value: btoa(each) })));

@@ -19,6 +19,7 @@ type Write = (puts: readonly ReceivedPut[]) => Promise<void> | void;
 
 /** A response of etcd's API that has only a header. */
 const HEADER_WITH_REVISION_7 = Buffer.of(0x0a, 2, 0x18, 7);
+const SUCCEEDED_TRANSACTION = Buffer.of(...HEADER_WITH_REVISION_7, 0x10, 1);
 
 function withString(put: PutOperation): ReceivedPut {
   return { ...put, value: put.value === null ? null : byteStringOf(put.value) };
@@ -39,10 +40,12 @@ export async function fakeFrontend(
   });
   const serving = (putsOf: (request: MessageCursor) => readonly PutOperation[]): GrpcMethodImplementation =>
     createUnaryMethod((request, call) => {
-      const respond = async (): Promise<Buffer> => (
-        await write(putsOf(new MessageCursor(request)).map(withString)),
-        HEADER_WITH_REVISION_7
-      );
+      const respond = async (): Promise<Buffer> => {
+        const puts = putsOf(new MessageCursor(request)).map(withString);
+        if (puts.length === 0) return SUCCEEDED_TRANSACTION;
+        await write(puts);
+        return HEADER_WITH_REVISION_7;
+      };
       void respond().then(
         (response) => call.reply(response),
         (error) => call.fail(error),

@@ -1,7 +1,7 @@
 /** Decides which keys under "<name>/" belong to the queue of a lock or election. Servers and clients must agree on it. */
 
 /** The id of a lease that a cluster has chosen, in hexadecimal. Such ids have almost 64 bits. */
-export const GRANTED_LEASE_ID_PATTERN: RegExp = /^[1-9a-f][\da-f]{13,15}$/;
+const GRANTED_LEASE_ID_PATTERN: RegExp = /^[1-9a-f][\da-f]{13,15}$/;
 
 /**
  * Returns whether a key is that of a contender, which names its key after its lease, as etcd's Go client does. Data,

@@ -1,4 +1,4 @@
-/** The calls that an undo makes, answered from a list of changes. */
+/** The calls that an undo or an apply makes, answered from a list of changes. */
 import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { EtcdClient } from "../../../src/client/commands/etcd-client.ts";
@@ -27,7 +27,7 @@ interface RangeRequest {
 }
 
 interface TxnRequest {
-  readonly compare?: readonly { readonly key: Buffer; readonly mod_revision: number }[];
+  readonly compare?: readonly (RangeRequest & { readonly mod_revision: number; readonly result?: "LESS" })[];
   readonly success: readonly {
     readonly request_range?: RangeRequest;
     readonly request_put?: { readonly key: Buffer; readonly value: Buffer };
@@ -36,6 +36,11 @@ interface TxnRequest {
 }
 
 const PAGE_CHANGES = 5;
+
+function rangeOf({ key, range_end }: RangeRequest): KeyRange {
+  const [start, end] = [key.toString("latin1"), range_end?.toString("latin1")];
+  return end === undefined ? singleKeyRange(start) : { start, end: end === "\0" ? null : end };
+}
 
 export class ModelCluster {
   readonly log: (HistoryChange & { readonly isByUndo: boolean })[] = [];
@@ -99,7 +104,7 @@ export class ModelCluster {
 
   #call(method: string, request: RangeRequest & TxnRequest): object {
     if (method === "KV/Range") return this.#range(request);
-    if (request.success.length > this.maxOperations)
+    if (Math.max(request.success.length, request.compare?.length ?? 0) > this.maxOperations)
       throw new RaftKvError("invalidArgument", "too many operations in txn request", {
         cause: etcdError("too many operations in txn request"),
       });
@@ -125,17 +130,20 @@ export class ModelCluster {
         cause: etcdError("request is too large"),
       });
     const now = this.at();
-    const succeeded = compare.every(
-      (each) => (now.get(each.key.toString("latin1"))?.revision ?? 0) === each.mod_revision,
+    const succeeded = compare.every((each) =>
+      each.result === "LESS"
+        ? [...now.values()].every(
+            ({ key, revision }) => !isInRange(key, rangeOf(each)) || revision < each.mod_revision,
+          )
+        : (now.get(each.key.toString("latin1"))?.revision ?? 0) === each.mod_revision,
     );
     return { succeeded, header: { revision: String(succeeded ? this.write(writes, true) : this.revision) } };
   }
 
-  #range({ key, range_end, revision = 0, limit = Infinity }: RangeRequest): object {
+  #range(request: RangeRequest): object {
+    const { revision = 0, limit = Infinity } = request;
     this.#requireKept(revision || this.revision);
-    const [start, end] = [key.toString("latin1"), range_end?.toString("latin1")];
-    const range: KeyRange =
-      end === undefined ? singleKeyRange(start) : { start, end: end === "\0" ? null : end };
+    const range = rangeOf(request);
     const found = [...this.at(revision || this.revision).values()].filter((each) =>
       isInRange(each.key, range),
     );

@@ -3,8 +3,9 @@ import { tmpdir } from "node:os";
 import * as fc from "fast-check";
 import { SpillFile } from "../../../src/backup/batch-file.ts";
 import type { RevisionHistorySource } from "../../../src/backup/undo/history-source.ts";
-import type { UndoWrite } from "../../../src/backup/undo/undo-step.ts";
-import { UndoOperation, type UndoGoal } from "../../../src/backup/undo/undo.ts";
+import type { PlannedWrite } from "../../../src/backup/plan/planned-write.ts";
+import type { WritePlan } from "../../../src/backup/plan/write-plan.ts";
+import { planUndo, type UndoGoal } from "../../../src/backup/undo/undo.ts";
 import type { ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
 import { prefixKeyRange } from "../../../src/engine/kv/key-range.ts";
 import { ModelCluster, type Write } from "./model-cluster.ts";
@@ -13,28 +14,27 @@ import { longTest } from "../../long-test.ts";
 /** `meanwhile` runs while the user would be asked. */
 async function undone(
   model: ModelCluster,
-  goal: Omit<UndoGoal, "range">,
+  goal: Omit<UndoGoal, "range" | "oldValueSource">,
   meanwhile: (stop: AbortController) => void = () => {},
   oldValueSource: RevisionHistorySource = model.past,
-): Promise<UndoOperation> {
-  await using file = await SpillFile.create<UndoWrite>(tmpdir());
+): Promise<WritePlan> {
+  await using file = await SpillFile.create<PlannedWrite>(tmpdir());
   const stop = new AbortController();
   const { etcd, past } = model;
   const context = {
     etcd,
     clusterHistory: past,
-    oldValueSource,
     watchedHistory: past,
     planFile: file,
     signal: stop.signal,
     onProgress() {},
   };
-  const undo = await UndoOperation.plan(
+  const undo = await planUndo(
     { ...context, backOffIfRetriesLeft: async () => true },
-    { ...goal, range: prefixKeyRange("p") },
+    { ...goal, range: prefixKeyRange("p"), oldValueSource },
   );
   meanwhile(stop);
-  await undo.apply();
+  await undo.write();
   return undo;
 }
 

@@ -1,18 +1,17 @@
-import type { ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { importLines } from "../../../backup/import.ts";
 import { checkImport, openImportInput, type CheckedImport } from "../../../backup/import-check.ts";
-import { keyToBuffer } from "../../../backup/undo/cluster-history-source.ts";
+import { LivingLeases } from "../../../backup/living-leases.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { LineError } from "../../../backup/records.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
-import { keyToText } from "../../shared/keys.ts";
 import { errorAfterPartialWork } from "../../shared/process/exit-codes.ts";
 import { ProgressLine } from "../../shared/progress-line.ts";
 import { successResult } from "../../shared/result.ts";
 import { filePathReader } from "../../shared/values.ts";
 import { formatCount, pluralize } from "../../../base/format.ts";
+import { skippedKeyLines } from "./skipped-keys.ts";
 
 export const importCommand = defineClientCommand({
   name: "import",
@@ -23,9 +22,9 @@ export const importCommand = defineClientCommand({
     "pipe takes disk space in $TMPDIR or /var/tmp. An import that failed can be repeated: lines that were already " +
     "imported have the same effect again.\n\n" +
     `The file can also be the output of 'etcdctl get --prefix "" -w json' or of "consul kv export". Their base64 is decoded. ` +
-    "Flags of Consul are dropped, with a warning.\n\n" +
+    "Flags of Consul are dropped, with a warning. A dump without values, as from --keys-only, is refused.\n\n" +
     `A key with a "ttl" gets a new lease. A key with a lease but no TTL, as etcdctl and "raftkv list --json" print it, is ` +
-    "skipped and listed, because it would never expire. So is the key of a lock that is held or awaited now.",
+    "skipped and listed, because it would never expire. So is a key that has a lease in the cluster now, such as that of a lock or a leader.",
   arguments: { file: argument(filePathReader, 'The file to read. "-" reads stdin') },
   defaultTimeoutSeconds: 30,
   examples: ["import data.jsonl"],
@@ -35,11 +34,12 @@ export const importCommand = defineClientCommand({
     let lines = 0;
     await using cleanup = new AsyncDisposableStack();
     const input = await openImportInput(file, cleanup);
+    const leases = new LivingLeases(etcd);
     let checked: CheckedImport;
     try {
       progress.show("checking the file");
-      checked = await checkImport(input, etcd);
-      await importLines(checked, { etcd, frontend }, timeout, (imported) => {
+      checked = await checkImport(input);
+      await importLines(checked, { etcd, frontend, leases }, timeout, (imported) => {
         lines = imported;
         progress.show(`${formatCount(imported)} keys imported`);
       });
@@ -52,21 +52,18 @@ export const importCommand = defineClientCommand({
     }
     const seconds = (performance.now() - startMs) / 1000;
     const text = `imported ${pluralize(lines, "key")} in ${seconds.toFixed(1)} s`;
-    const { warnings, leasedKeys, lockKeys } = checked;
+    const { leasedKeys } = checked;
+    const warnings = [...checked.warnings];
+    if (leases.hasUncheckedKeys)
+      warnings.push("keys that you may not read were written even if they had a lease");
     const notes = [
       ...warnings.map((warning) => `warning: ${warning}`),
       ...skippedKeyLines(leasedKeys, 'with a lease but no TTL ("raftkv export" writes the TTL)'),
-      ...skippedKeyLines(lockKeys, "of locks or elections that are in use"),
+      ...skippedKeyLines(leases.heldKeys, "that a living lease holds"),
     ];
     const stderr = notes.join("\n") || null;
-    const skipped = Array.from(leasedKeys.union(lockKeys), bytesToJson);
+    const skipped = Array.from(leasedKeys.union(leases.heldKeys), bytesToJson);
     const json = { ok: true, file, lines, seconds, warnings, skipped };
     return successResult(text, json, stderr);
   },
 });
-
-function skippedKeyLines(keys: ReadonlySet<ByteString>, which: string): readonly string[] {
-  if (keys.size === 0) return [];
-  const heading = `skipped ${pluralize(keys.size, "key")} ${which}:`;
-  return [heading, ...Array.from(keys, (key) => `  ${keyToText(keyToBuffer(key))}`)];
-}

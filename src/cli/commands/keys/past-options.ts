@@ -48,7 +48,7 @@ export const POINT_IN_TIME_OPTIONS = {
 
 type FromArchiveFlagValues = ValuesOf<typeof FROM_ARCHIVE_OPTIONS>;
 
-interface ConnectionSettings {
+export interface ConnectionSettings {
   readonly addresses: readonly string[];
   readonly timeout: number;
   readonly dialer: Dialer;

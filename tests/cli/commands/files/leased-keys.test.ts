@@ -1,33 +1,7 @@
 /** How undo, import and export treat leased keys and a user's rights, with a real member. */
 import { expect } from "bun:test";
-import { connect, type Client } from "../../../../src/client/sdk/index.ts";
-import { Deployment } from "../../../harness/deployment.ts";
-import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
-import { raftkv, type Finished } from "../../raftkv-process.ts";
-
-interface Site extends AsyncDisposable {
-  readonly cluster: Deployment;
-  readonly kv: Client;
-  /** Runs a command, whose arguments contain no spaces. */
-  run(line: string, stdin?: string): Promise<Finished>;
-}
-
-async function startSite(): Promise<Site> {
-  await using cleanup = new AsyncDisposableStack();
-  const cluster = cleanup.use(await Deployment.create({ style: "etcd" }));
-  await cluster.bootstrap([0], { flags: ["--bcrypt-cost=4"] });
-  const address = cluster.clientAddress(0);
-  const kv = cleanup.use(await waitFor("the member serves", () => connect({ endpoints: address })));
-  const owned = cleanup.move();
-  return {
-    cluster,
-    kv,
-    run: (line, stdin = "") =>
-      raftkv([...line.split(" "), "--address", address], { cwd: cluster.directory, stdin }),
-    [Symbol.asyncDispose]: () => owned.disposeAsync(),
-  };
-}
+import { enableAuthWithAlice, startSite } from "../one-member-site.ts";
 
 longTest("H6: undo leaves a held lock and other leased keys alone, lists them, and succeeds", async () => {
   await using site = await startSite();
@@ -81,23 +55,40 @@ longTest("import makes no leased key permanent, whichever command has printed it
   }
 });
 
+longTest("import takes no key from a living lease, and restores the other keys with a TTL", async () => {
+  await using site = await startSite();
+  const { kv, run } = site;
+  const lease = await kv.lease({ ttl: 600 });
+  await kv.put("expired", "old", { ttl: 600 });
+  await kv.put("leader", "old", { lease });
+  await kv.put("plain", "old");
+  await kv.put("taken", "old");
+  const lock = await kv.lock("x", { ttl: 600 });
+  const { stdout } = await run("export -");
+  await kv.delete("expired");
+  await kv.put("leader", "new", { lease });
+  await kv.put("taken", "new", { lease });
+  const holders = (): Promise<unknown> =>
+    Promise.all(["leader", "taken", lock.guard.key].map((key) => kv.get(key)));
+  const before = await holders();
+
+  const twice = '{"key":"twice","value":"1","ttl":600}\n{"key":"twice","value":"2"}\n';
+  const { exitCode, stdout: json } = await run("import - --json", stdout + twice);
+  const { lines, skipped } = JSON.parse(json);
+  expect([exitCode, lines, skipped.toSorted()]).toEqual([0, 4, ["leader", "taken", lock.guard.key]]);
+  expect(await holders()).toEqual(before);
+  expect([(await kv.get("expired"))?.value, (await kv.get("twice"))?.value]).toEqual(["old", "2"]);
+});
+
 longTest(
-  "import leaves the key of a held lock with its holder, and restores other keys with a TTL",
+  "import needs only the permission to write, and then says that it has not looked for leases",
   async () => {
     await using site = await startSite();
-    const { cluster, kv, run } = site;
-    const lease = 0x694d7f0c2a1b3e04n;
-    const [held, session] = [`job/${lease.toString(16)}`, "session/694d7f0c2a1b3e05"];
-    await cluster.call(0, "lease/grant", { ID: String(lease), TTL: 600 });
-    await cluster.call(0, "lock/lock", { name: btoa("job"), lease: String(lease) });
-    await kv.put(session, "old", { lease });
-    const { stdout } = await run("export -");
-    await kv.put(session, "new", { lease });
-
-    expect((await run("import -", stdout)).stderr).toBe(
-      `skipped 1 key of locks or elections that are in use:\n  ${held}\n`,
-    );
-    expect([(await kv.get(held))?.lease, (await kv.get(session))?.value]).toEqual([lease, "old"]);
+    await enableAuthWithAlice(site.cluster, "WRITE");
+    expect(await site.run("import - --user alice:pw", '{"key":"app/a","value":"1"}')).toMatchObject({
+      exitCode: 0,
+      stderr: "warning: keys that you may not read were written even if they had a lease\n",
+    });
   },
 );
 
@@ -106,17 +97,7 @@ longTest("a user exports a prefix that it may read, and no other", async () => {
   const { cluster, kv, run } = site;
   await kv.put("app/a", "1", { ttl: 600 });
   const { revision } = await kv.put("secret", "2");
-  const perm = { permType: "READ", key: btoa("app/"), range_end: btoa("app0") };
-  for (const [path, body] of [
-    ["user/add", { name: "root", password: "pw" }],
-    ["user/grant", { user: "root", role: "root" }],
-    ["user/add", { name: "alice", password: "pw" }],
-    ["role/add", { name: "app" }],
-    ["role/grant", { name: "app", perm }],
-    ["user/grant", { user: "alice", role: "app" }],
-    ["enable", {}],
-  ] as const)
-    await cluster.call(0, `auth/${path}`, body);
+  await enableAuthWithAlice(cluster, "READ");
 
   expect(await run("export - --prefix app/ --user alice:pw")).toEqual({
     exitCode: 0,

@@ -1,23 +1,23 @@
-/** Computes the steps of an undo. A step is a conditional put or delete of one key. */
+/** Computes the steps of a plan. A step is a conditional put or delete of one key. */
 import type { ByteString } from "../../base/byte-string.ts";
-import { RaftKvError } from "../../base/errors.ts";
-import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
 import { peekItemWithLowerKey, KeyCursor } from "../key-order.ts";
-import { USE_ARCHIVE_HINT, type RevisionHistorySource, type StoredKeyValue } from "./history-source.ts";
+import type { StoredKeyValue } from "../undo/history-source.ts";
 
-export interface UndoWrite {
+export interface PlannedWrite {
   readonly key: ByteString;
   /** The value to put. null: the key is to be deleted. */
   readonly value: ByteString | null;
   /**
-   * Whether the old or the replaced version has a lease. Such a step is never written. The key belongs to a process:
+   * Whether the wanted or the present version has a lease. Such a step is never written. The key belongs to a process:
    * deleting it can give a lock a second holder, and restoring it can block a lock that was released.
    */
   readonly isLeased: boolean;
   /** The mod revision that the key must still have for the step to apply; 0 if the key must be absent. */
   readonly expectedModRevision: Revision;
 }
+
+export type WantedKeyValue = Pick<StoredKeyValue, "key" | "value" | "lease">;
 
 const MAX_BATCH_KEYS = 4096;
 const MAX_BATCH_BYTES = 4 * 1024 * 1024;
@@ -27,54 +27,14 @@ export function hasLease(version: { readonly lease: LeaseId } | null): boolean {
   return version !== null && version.lease !== NO_LEASE;
 }
 
-/**
- * Yields the puts and deletes that revert a revision. Calls `onPartial` if the user lacks read permission for part of
- * the range.
- */
-export async function* writesToRevertRevision(
-  past: RevisionHistorySource,
-  range: KeyRange,
-  revision: Revision,
-  onPartial: () => void,
-): AsyncGenerator<readonly UndoWrite[]> {
-  const query = {
-    range,
-    firstRevision: revision,
-    lastRevision: revision,
-    withValues: true,
-    withPrevious: true,
-  };
-  for await (const { changes, isPartial } of past.changes(query)) {
-    if (isPartial) onPartial();
-    if (changes.some(({ isPreviousCompacted }) => isPreviousCompacted)) {
-      const problem =
-        past.kind === "cluster"
-          ? `are compacted. ${USE_ARCHIVE_HINT}`
-          : "are older than the archive's beginning";
-      throw new RaftKvError("failedPrecondition", `the values before revision ${revision} ${problem}`);
-    }
-    // Skip puts that changed neither the value nor the lease.
-    const real = changes.filter(
-      ({ previous, isDeletion, value, lease }) =>
-        isDeletion || previous?.value !== value || previous.lease !== lease,
-    );
-    yield real.map(({ key, lease, previous, isDeletion }) => ({
-      key,
-      value: previous?.value ?? null,
-      isLeased: lease !== NO_LEASE || hasLease(previous),
-      expectedModRevision: isDeletion ? 0 : revision,
-    }));
-  }
-}
-
 /** Yields the puts and deletes that turn the current keys into the wanted keys. Both inputs must be sorted by key. */
-export async function* diffKeysIntoUndoWrites(
+export async function* diffKeysIntoWrites(
   presentKeys: AsyncIterable<readonly StoredKeyValue[]>,
-  wantedKeys: AsyncIterable<readonly StoredKeyValue[]>,
-): AsyncGenerator<readonly UndoWrite[]> {
+  wantedKeys: AsyncIterable<readonly WantedKeyValue[]>,
+): AsyncGenerator<readonly PlannedWrite[]> {
   await using present = new KeyCursor(presentKeys);
   await using wanted = new KeyCursor(wantedKeys);
-  let [steps, bytes, compared]: [UndoWrite[], number, number] = [[], 0, 0];
+  let [steps, bytes, compared]: [PlannedWrite[], number, number] = [[], 0, 0];
   for (;;) {
     if (present.needsPage) await present.loadPageIfNeeded();
     if (wanted.needsPage) await wanted.loadPageIfNeeded();

@@ -1,14 +1,14 @@
 import type { ByteString } from "../../base/byte-string.ts";
-import type { UndoWrite } from "./undo-step.ts";
+import type { PlannedWrite } from "./planned-write.ts";
 
 /**
- * What an undo does with a key.
- * - put, delete: the undo writes the key.
+ * What a plan does with a key.
+ * - put, delete: the plan writes the key.
  * - unchanged: the key already has the wanted value.
  * - changedAgain: skipped, because a later write has changed the key.
  * - historyMissing: skipped, because the key is absent, and the history that would show a later deletion is compacted.
- * - leased: skipped, because the key has a lease, or its old value had one.
- * - tooLarge: skipped, because a Txn with the old value exceeds the request size limit.
+ * - leased: skipped, because the key has a lease, or its wanted value had one.
+ * - tooLarge: skipped, because a Txn with the value exceeds the request size limit.
  */
 export type KeyOutcome =
   "put" | "delete" | "unchanged" | "changedAgain" | "historyMissing" | "leased" | "tooLarge";
@@ -24,8 +24,8 @@ export const SKIP_REASONS = [
 const MAX_LISTED_KEYS_PER_REASON = 10_000;
 const MAX_EXAMPLE_WRITES = 20;
 
-/** Counts the keys of a planned or applied undo by outcome. Keeps the first written and skipped keys for the report. */
-export class UndoTally {
+/** Counts the keys of a plan by outcome, before or after its writes. Keeps the first written and skipped keys for the report. */
+export class PlanTally {
   readonly counts: Record<KeyOutcome, number> = {
     put: 0,
     delete: 0,
@@ -44,7 +44,7 @@ export class UndoTally {
   /** The keys that were recreated although another client has, or may have, put and deleted them just before. */
   readonly keysToCheck: ByteString[] = [];
   /** The first MAX_EXAMPLE_WRITES writes, for display. */
-  readonly exampleWrites: UndoWrite[] = [];
+  readonly exampleWrites: PlannedWrite[] = [];
   /** The longest common prefix of the written keys; null if no key is written. */
   commonPrefix: ByteString | null = null;
 
@@ -56,7 +56,7 @@ export class UndoTally {
     return Object.values(this.counts).reduce((sum, count) => sum + count);
   }
 
-  add(step: UndoWrite, outcome: KeyOutcome): void {
+  add(step: PlannedWrite, outcome: KeyOutcome): void {
     this.counts[outcome] += 1;
     if (outcome === "unchanged") return;
     if (outcome !== "put" && outcome !== "delete") {

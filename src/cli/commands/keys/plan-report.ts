@@ -1,7 +1,7 @@
-/** What `raftkv undo` prints about its plan and its result. */
+/** What `raftkv undo` and `raftkv apply` print about a plan and its result. */
 import { keyToBuffer } from "../../../backup/undo/cluster-history-source.ts";
-import type { UndoOperation } from "../../../backup/undo/undo.ts";
-import { SKIP_REASONS, type UndoTally } from "../../../backup/undo/undo-tally.ts";
+import type { WritePlan } from "../../../backup/plan/write-plan.ts";
+import { SKIP_REASONS, type PlanTally } from "../../../backup/plan/plan-tally.ts";
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { keyToText, valueToText } from "../../shared/keys.ts";
@@ -11,14 +11,14 @@ const SKIP_REASON_TEXTS = {
   changedAgain: "changed again",
   historyMissing:
     "perhaps deleted again, which the history no longer shows; a new undo with --to decides by the present keys",
-  tooLarge: "the old value is too large for a transaction",
+  tooLarge: "the value is too large for a transaction",
   leased: "with a lease, now or before",
 } as const;
 
 /** The preview of an undo lists at most this many skipped keys for each reason. The final report does not have this limit. */
 const PREVIEW_KEYS_PER_SKIP_REASON = 20;
 
-export function formatUndoPlan(tally: UndoTally): string {
+export function formatUndoPlan(tally: PlanTally): string {
   const writes = tally.exampleWrites.map(({ key, value }) =>
     value === null
       ? `delete  ${byteStringKeyToText(key)}`
@@ -32,17 +32,17 @@ export function formatUndoPlan(tally: UndoTally): string {
 }
 
 /**
- * Returns the final report of an undo. `tally` counts the keys that were written or skipped. If the plan had no writes
- * to apply, pass `undo.plannedTally`.
+ * Returns the final report of a plan. `tally` counts the keys that were written or skipped. If the plan had no writes
+ * to apply, pass `plan.plannedTally`.
  */
-export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string {
+export function formatPlanResult(plan: WritePlan, tally: PlanTally): string {
   const { put, delete: deleted } = tally.counts;
-  const revisions = [...undo.writtenRevisions].toSorted((a, b) => a - b);
+  const revisions = [...plan.writtenRevisions].toSorted((a, b) => a - b);
   const where =
     revisions.length > 1
       ? ` in ${revisions.length} revisions, from ${revisions[0]} to ${revisions.at(-1)}`
       : revisions.map((revision) => ` in revision ${revision}`).join("");
-  const back = commandToRevertUndo(undo);
+  const back = commandToRevert(plan);
   const caveat = back?.includes("--to") ? " (this also takes back what others have written there since)" : "";
   return [
     tally.writeCount === 0
@@ -54,30 +54,30 @@ export function formatUndoResult(undo: UndoOperation, tally: UndoTally): string 
   ].join("\n");
 }
 
-export function tallyToJson({ counts, skippedKeys, keysToCheck }: UndoTally): object {
+export function tallyToJson({ counts, skippedKeys, keysToCheck }: PlanTally): object {
   const listed = SKIP_REASONS.flatMap((reason) =>
     skippedKeys[reason].map((key) => ({ key: bytesToJson(key), reason })),
   );
   return { counts, leftAlone: listed, toCheck: keysToCheck.map((key) => bytesToJson(key)) };
 }
 
-export function exampleWritesToJson({ exampleWrites }: UndoTally): readonly object[] {
+export function exampleWritesToJson({ exampleWrites }: PlanTally): readonly object[] {
   return exampleWrites.map(({ key, value }) => ({
     type: value === null ? "delete" : "put",
     key: bytesToJson(key),
   }));
 }
 
-/** Returns the command line that reverts the writes of this undo, or null if it wrote nothing. */
-export function commandToRevertUndo({
+/** Returns the command line that reverts the writes of this plan, or null if it wrote nothing. */
+export function commandToRevert({
   appliedTally,
   writtenRevisions,
   hasUnknownOutcome,
-  revisionBeforeUndo,
-}: UndoOperation): string | null {
+  revisionBeforeWrites,
+}: WritePlan): string | null {
   if (appliedTally.commonPrefix === null) return null;
   if (writtenRevisions.size === 1 && !hasUnknownOutcome) return `raftkv undo ${[...writtenRevisions].join()}`;
-  return `raftkv undo ${formatPrefixAsFlags(appliedTally.commonPrefix)} --to ${revisionBeforeUndo}`;
+  return `raftkv undo ${formatPrefixAsFlags(appliedTally.commonPrefix)} --to ${revisionBeforeWrites}`;
 }
 
 /** Returns the flags that select a prefix, quoted for a shell. */
@@ -89,7 +89,7 @@ function formatPrefixAsFlags(prefix: ByteString): string {
   return `--prefix ${/^[\w/.:@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`}`;
 }
 
-function skippedKeyLines({ counts, skippedKeys }: UndoTally, limit: number): readonly string[] {
+export function skippedKeyLines({ counts, skippedKeys }: PlanTally, limit: number): readonly string[] {
   const lines = counts.unchanged === 0 ? [] : [`${pluralize(counts.unchanged, "key")} already as wanted`];
   for (const reason of SKIP_REASONS.filter((each) => counts[each] > 0)) {
     const listed = indentWithOmittedCount(
@@ -101,7 +101,7 @@ function skippedKeyLines({ counts, skippedKeys }: UndoTally, limit: number): rea
   return lines;
 }
 
-function keysToCheckLines({ keysToCheck }: UndoTally): readonly string[] {
+function keysToCheckLines({ keysToCheck }: PlanTally): readonly string[] {
   if (keysToCheck.length === 0) return [];
   return [
     `check ${pluralize(keysToCheck.length, "key")} that the undo has put, but that another client may have deleted just before:`,
@@ -114,6 +114,6 @@ function indentWithOmittedCount(lines: readonly string[], total: number): readon
   return [...lines, ...more].map((line) => `  ${line}`);
 }
 
-function byteStringKeyToText(key: ByteString): string {
+export function byteStringKeyToText(key: ByteString): string {
   return keyToText(keyToBuffer(key));
 }

@@ -3,8 +3,8 @@ import { isUnimplemented, isCompacted } from "../../client/core/classify.ts";
 import type { HistoryChange } from "../../engine/kv/history/history-types.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { newestRevision, type ChangeBatch, type RevisionHistorySource } from "./history-source.ts";
-import type { UndoWrite } from "./undo-step.ts";
+import { newestRevision, type ChangeBatch, type RevisionHistorySource } from "../undo/history-source.ts";
+import type { PlannedWrite } from "./planned-write.ts";
 
 export interface KeyChangesQuery {
   readonly range: KeyRange;
@@ -22,7 +22,7 @@ export interface KeyChangeSource {
   changes(query: KeyChangesQuery): AsyncIterable<KeyChangeBatch>;
 }
 
-export function recreatesKey({ expectedModRevision }: UndoWrite): boolean {
+export function recreatesKey({ expectedModRevision }: PlannedWrite): boolean {
   return expectedModRevision === 0;
 }
 
@@ -53,7 +53,7 @@ export class ConcurrentDeletionTracker {
    * If the step recreates a deleted key, widens the range that `readNewDeletions` checks so that it includes the key.
    * Call this for all steps before the first `readNewDeletions`.
    */
-  trackKeyIfRecreatedBy(step: UndoWrite): void {
+  trackKeyIfRecreatedBy(step: PlannedWrite): void {
     if (!recreatesKey(step)) return;
     const { key } = step;
     const after = `${key}\0`;
