@@ -15,7 +15,7 @@
  *   5   release 0.8: tokens are signed with a secret that is not part of the replicated state; a deletion can have
  *       a request id
  *   6   release 0.9: client certificates can be revoked; the token key can be replaced; a log entry can
- *       let the revision jump
+ *       let the revision jump; a transaction can delete a key that it has put
  *
  * Nothing serves below version 5. The earlier versions only decide how old files are read, and old entries applied.
  */
@@ -62,6 +62,12 @@ export const MIN_VERSION_FOR_REPLACING_TOKEN_KEY = 6;
 
 /** The first version in which a log entry can let the revision jump (revision-jump.ts). */
 export const MIN_VERSION_FOR_REVISION_JUMPS = 6;
+
+/**
+ * The first version in which a transaction can delete a key that it has put. Release 0.8 applies such an entry, but it
+ * would refuse a retry of the call with an error that says that no attempt has taken effect.
+ */
+export const MIN_VERSION_FOR_DELETING_OWN_PUT = 6;
 
 /** The highest cluster version that this program understands. */
 export const MAX_SUPPORTED_CLUSTER_VERSION = 6;

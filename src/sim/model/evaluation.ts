@@ -65,13 +65,35 @@ export function evaluate(state: ModelState, operation: KvOperation): ModelOutcom
 }
 
 /**
- * Returns whether two operations in one transaction branch could change the same key, which etcd refuses. Deleting a key
- * twice is allowed.
+ * Returns whether two operations in one transaction branch could change the same key. Deleting a key twice does not
+ * count.
  */
 export function changesKeyTwice(operation: KvOperation): boolean {
   if (operation.kind !== "transaction") return false;
   return [operation.success, operation.failure].some((branch) =>
     branch.some((a) => changesKeyTwice(a) || branch.some((b) => a !== b && haveConflictingWrites(a, b))),
+  );
+}
+
+/** Returns whether a transaction changes a key twice in a way that every cluster version refuses. */
+export function hasDuplicateKey(operation: KvOperation): boolean {
+  if (operation.kind !== "transaction") return false;
+  return [operation.success, operation.failure].some(
+    (branch) =>
+      branch.some(hasDuplicateKey) ||
+      branch.some((a, at) =>
+        branch.slice(at + 1).some((b) => haveConflictingWrites(b, a) || forbidsAfterPutsOf(a, b)),
+      ),
+  );
+}
+
+/** A deletion may follow a put if both are in inner transactions, or if its range has no end. */
+function forbidsAfterPutsOf(earlier: KvOperation, later: KvOperation): boolean {
+  const areInner = earlier.kind === "transaction" && later.kind === "transaction";
+  return flattenTxnOperations(later).some(
+    (each) =>
+      !(each.kind === "delete" && (areInner || each.range.end === null)) &&
+      haveConflictingWrites(earlier, each),
   );
 }
 

@@ -1,5 +1,6 @@
 /** etcd's KV service. */
 import { BYTES_PER_RESULT_KEY, maxResultKeysInMemory } from "../../../engine/kv/commands/admission.ts";
+import { MIN_VERSION_FOR_DELETING_OWN_PUT } from "../../../engine/kv/cluster-version.ts";
 import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -232,12 +233,33 @@ function handleTxn(
   call: ServerCall,
   request: Buffer,
 ): Promise<Buffer | ChunkedMessage> {
-  checkOpCountAndDuplicateKeys(operation, context.requestLimits);
+  const { deletesOwnPut } = checkOpCountAndDuplicateKeys(operation, context.requestLimits);
+  const execute = (): Promise<Buffer | ChunkedMessage> =>
+    executeTransaction(context, call, request, operation);
+  if (deletesOwnPut && !mayDeleteOwnPut(context))
+    return requireVersionToDeleteOwnPut(context, call, operation).then(execute);
   return hasConditionOnKeyRange(operation)
-    ? authorizeTransaction(context, call, operation).then(() =>
-        executeTransaction(context, call, request, operation),
-      )
-    : executeTransaction(context, call, request, operation);
+    ? authorizeTransaction(context, call, operation).then(execute)
+    : execute();
+}
+
+function mayDeleteOwnPut({ machine }: EtcdContext): boolean {
+  return machine.clusterInfo.version >= MIN_VERSION_FOR_DELETING_OWN_PUT;
+}
+
+/**
+ * Catches up, checks the caller's permissions, and rejects with GrpcError if the cluster version is still too low. The
+ * refusal tells a client that no attempt has taken effect, so no other member may know a higher version.
+ */
+async function requireVersionToDeleteOwnPut(
+  context: EtcdContext,
+  call: ServerCall,
+  operation: TxnOperation,
+): Promise<void> {
+  await context.access.prepareLinearizableRead(call, () =>
+    permissionsNeededForOperation(operation, context.machine.store),
+  );
+  if (!mayDeleteOwnPut(context)) throw etcdError("duplicate key given in txn request");
 }
 
 /** Checks the caller's permissions, which must happen before the transaction's limits are checked. */

@@ -26,24 +26,25 @@ export function maxRangeScansCoveringOneKey({ maxOperations }: RequestLimits): n
 
 /**
  * Throws GrpcError if a transaction has too many operations, could put a key twice, or could both put and delete a key.
- * Deleting a key twice is allowed.
+ * Deleting a key twice is allowed. As in etcd, a deletion may follow a put of its key in two cases: each is in an inner
+ * transaction of its own, or the deleted range has no end. Returns whether the transaction has such a pair.
  */
 export function checkOpCountAndDuplicateKeys(
   { success, failure }: TxnOperation,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
-): void {
+): { readonly deletesOwnPut: boolean } {
   if (countOperations(success) + countOperations(failure) > maxOperationsWithNesting(limits)) {
     throw etcdError("too many operations in txn request");
   }
-  if (isTriviallyConflictFree(success) && isTriviallyConflictFree(failure)) return;
+  if (isTriviallyConflictFree(success) && isTriviallyConflictFree(failure)) return { deletesOwnPut: false };
   const keys = [...success, ...failure]
     .flatMap(putsOf)
     .map(({ key }) => key)
     .toSorted();
   const rankOf: FindIndexInSortedPuts = (key) =>
     binarySearchFirst(0, keys.length, (at) => (keys[at] ?? "") >= key);
-  buildWriteSetOrThrowOnConflict(success, rankOf);
-  buildWriteSetOrThrowOnConflict(failure, rankOf);
+  const branches = [success, failure].map((branch) => buildWriteSetOrThrowOnConflict(branch, rankOf));
+  return { deletesOwnPut: branches.some(({ deletesOwnPut }) => deletesOwnPut) };
 }
 
 /** Throws GrpcError if more than `maxScans` of the ranges that a transaction scans overlap at one key. */
@@ -139,57 +140,75 @@ interface WriteSet {
    */
   readonly indexesOfPutKeys: readonly number[];
   readonly deletedRangesInSortedPuts: readonly RangeInSortedPuts[];
+  readonly deletesOwnPut: boolean;
 }
 
 /**
  * Returns the keys that the operations put and delete. Throws GrpcError if one operation puts a key that another one
- * puts or deletes.
+ * puts, or deletes where etcd forbids it.
  */
 function buildWriteSetOrThrowOnConflict(
   operations: readonly KvOperation[],
   rankOf: FindIndexInSortedPuts,
 ): WriteSet {
   const all = operations.map((operation) => operationWriteSet(operation, rankOf));
-  const putBy = new Map<number, WriteSet>();
-  for (const changes of all) {
-    for (const rank of changes.indexesOfPutKeys) {
-      if ((putBy.get(rank) ?? changes) !== changes) throw etcdError("duplicate key given in txn request");
-      putBy.set(rank, changes);
-    }
+  const positionByPutKey = new Map<number, number>();
+  for (const [at, { indexesOfPutKeys }] of all.entries()) {
+    for (const rank of indexesOfPutKeys)
+      if (positionByPutKey.getOrInsert(rank, at) !== at)
+        throw etcdError("duplicate key given in txn request");
   }
-  const puts = [...putBy.keys()].toSorted((a, b) => a - b);
-  for (const { indexesOfPutKeys: own, deletedRangesInSortedPuts } of all) {
-    if (
-      deletedRangesInSortedPuts.some((range) => countPutsInRange(puts, range) > countPutsInRange(own, range))
-    ) {
-      throw etcdError("duplicate key given in txn request");
+  const puts = [...positionByPutKey.keys()].toSorted((a, b) => a - b);
+  const positionOf = (rank: number): number => positionByPutKey.get(rank) ?? 0;
+  const isInner = (at: number): boolean => operations[at]?.kind === "transaction";
+  const outerPuts = puts.filter((rank) => !isInner(positionOf(rank)));
+  // A put that precedes one deletion also precedes all later ones, so the order of each put is checked only once.
+  const uncheckedPuts = [...puts];
+  let deletesOwnPut = all.some((each) => each.deletesOwnPut);
+  for (const [at, { indexesOfPutKeys: own, deletedRangesInSortedPuts }] of all.entries()) {
+    for (const range of deletedRangesInSortedPuts) {
+      if (countPutsInRange(puts, range) === countPutsInRange(own, range)) continue;
+      deletesOwnPut = true;
+      const mayFollow = range.end === Infinity || (isInner(at) && countPutsInRange(outerPuts, range) === 0);
+      const first = countPutsBefore(uncheckedPuts, range.start);
+      const deleted = uncheckedPuts.splice(first, countPutsInRange(uncheckedPuts, range));
+      if (!mayFollow || deleted.some((rank) => positionOf(rank) > at))
+        throw etcdError("duplicate key given in txn request");
     }
   }
   return {
     indexesOfPutKeys: puts,
     deletedRangesInSortedPuts: all.flatMap(({ deletedRangesInSortedPuts }) => deletedRangesInSortedPuts),
+    deletesOwnPut,
   };
 }
 
 function countPutsInRange(ranks: WriteSet["indexesOfPutKeys"], { start, end }: RangeInSortedPuts): number {
-  const before = (limit: number): number =>
-    binarySearchFirst(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
-  return Math.max(0, before(end) - before(start));
+  return Math.max(0, countPutsBefore(ranks, end) - countPutsBefore(ranks, start));
+}
+
+function countPutsBefore(ranks: WriteSet["indexesOfPutKeys"], limit: number): number {
+  return binarySearchFirst(0, ranks.length, (at) => (ranks[at] ?? 0) >= limit);
 }
 
 function operationWriteSet(operation: KvOperation, rankOf: FindIndexInSortedPuts): WriteSet {
   switch (operation.kind) {
     case "put":
-      return { indexesOfPutKeys: [rankOf(operation.key)], deletedRangesInSortedPuts: [] };
+      return {
+        indexesOfPutKeys: [rankOf(operation.key)],
+        deletedRangesInSortedPuts: [],
+        deletesOwnPut: false,
+      };
     case "delete": {
       const { start, end } = operation.range;
       return {
         indexesOfPutKeys: [],
         deletedRangesInSortedPuts: [{ start: rankOf(start), end: end === null ? Infinity : rankOf(end) }],
+        deletesOwnPut: false,
       };
     }
     case "range":
-      return { indexesOfPutKeys: [], deletedRangesInSortedPuts: [] };
+      return { indexesOfPutKeys: [], deletedRangesInSortedPuts: [], deletesOwnPut: false };
     case "transaction": {
       // Check each branch separately. Only one of them runs, so a key that appears in both is no conflict.
       const [success, failure] = [
@@ -204,6 +223,7 @@ function operationWriteSet(operation: KvOperation, rankOf: FindIndexInSortedPuts
           ...success.deletedRangesInSortedPuts,
           ...failure.deletedRangesInSortedPuts,
         ],
+        deletesOwnPut: success.deletesOwnPut || failure.deletesOwnPut,
       };
     }
     default:

@@ -15,7 +15,7 @@ import {
   type TxnComparison,
   type TxnOperation,
 } from "../../../engine/kv/txn/transaction.ts";
-import { changesKeyTwice } from "../../model/evaluation.ts";
+import { changesKeyTwice, hasDuplicateKey } from "../../model/evaluation.ts";
 import type { StoreModel } from "../../model/store-model.ts";
 import type { SimCluster } from "../cluster.ts";
 import {
@@ -165,7 +165,8 @@ export class RandomOperations {
   randomTxn(mayWrite: boolean): TxnOperation {
     for (;;) {
       const transaction = this.#randomTxn(mayWrite, 0);
-      if (!changesKeyTwice(transaction) || this.#random.chance(0.1)) return transaction;
+      if (!changesKeyTwice(transaction) || (this.#random.chance(0.1) && hasDuplicateKey(transaction)))
+        return transaction;
     }
   }
 

@@ -1,4 +1,6 @@
 import { expect, test } from "bun:test";
+import * as fc from "fast-check";
+import { changesKeyTwice, hasDuplicateKey } from "../../../../src/sim/model/evaluation.ts";
 import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import type { KvOperation, TxnOperation } from "../../../../src/engine/kv/txn/transaction.ts";
@@ -46,8 +48,8 @@ test.each([
   ["a deletion of all later keys, and a put of one", transaction([remove("a", null), put("b")])],
   ["a put, and a deletion in an inner transaction", transaction([put("a"), transaction([remove("a")])])],
   [
-    "a put and a deletion in two inner transactions",
-    transaction([transaction([put("a")]), transaction([remove("a")])]),
+    "a deletion and then a put in two inner transactions",
+    transaction([transaction([remove("a")]), transaction([put("a")])]),
   ],
   ["puts in two inner transactions", transaction([transaction([], [put("a")]), transaction([put("a")])])],
 ])("a transaction may not change a key twice: %s", (_, operation) => {
@@ -62,6 +64,26 @@ test.each([
   ["a deletion of an empty range", transaction([put("b"), remove("c", "a")])],
 ])("a transaction may have %s", (_, operation) => {
   expect(refusalOf(operation)).toBeNull();
+});
+
+test("the check agrees with the simulator's model, which compares all pairs of operations", () => {
+  const key = fc.constantFrom("a", "b", "c", "d", "e");
+  const { nested } = fc.letrec<{ operation: KvOperation; nested: TxnOperation }>((tie) => ({
+    operation: fc.oneof(
+      { maxDepth: 3 },
+      key.map(put),
+      fc.tuple(key, fc.constantFrom(undefined, null, "c")).map(([start, end]) => remove(start, end)),
+      { weight: 2, arbitrary: tie("nested") },
+    ),
+    nested: fc
+      .tuple(fc.array(tie("operation"), { maxLength: 3 }), fc.array(tie("operation"), { maxLength: 1 }))
+      .map(([success, failure]) => transaction(success, failure)),
+  }));
+  const property = fc.property(nested, (operation) => {
+    if (hasDuplicateKey(operation)) expect(refusalOf(operation)).toBe(DUPLICATE);
+    else expect(checkOpCountAndDuplicateKeys(operation).deletesOwnPut).toBe(changesKeyTwice(operation));
+  });
+  fc.assert(property, { numRuns: 1000 });
 });
 
 test("a transaction may not have so many operations that a server would stop to check them", () => {

@@ -7,8 +7,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// changesTwice returns whether a transaction may put a key, and change it in another operation. RaftKV refuses all of these. With
-// `overlooked`, only those count that a bug of etcd can let pass: the other operation deletes all keys from one on, or is nested.
+// changesTwice returns whether a transaction may put a key, and change it in another operation. With `overlooked`, only
+// those count that etcd accepts and RaftKV refuses: an earlier operation deletes all keys from one on.
 func changesTwice(t *pb.TxnRequest, overlooked bool) bool {
 	for _, branch := range [][]*pb.RequestOp{t.GetSuccess(), t.GetFailure()} {
 		for i, op := range branch {
@@ -18,7 +18,7 @@ func changesTwice(t *pb.TxnRequest, overlooked bool) bool {
 			for j, other := range branch {
 				for _, change := range leaves(other) {
 					d := change.GetRequestDeleteRange()
-					counts := !overlooked || d != nil && (change != other || string(d.RangeEnd) == "\x00")
+					counts := !overlooked || d != nil && j < i && string(d.RangeEnd) == "\x00"
 					if i != j && counts && slices.ContainsFunc(leaves(op), func(put *pb.RequestOp) bool { return meet(put.GetRequestPut(), change) }) {
 						return true
 					}
