@@ -21,7 +21,12 @@ import { createUnaryMethod } from "../net/grpc/server/unary-method.ts";
 import { METHODS, RPC } from "../net/methods.ts";
 import { fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
-import { ANSWER_LOST_ERROR, etcdError, NOT_PROPOSED_ERROR } from "../net/wire/etcd-errors.ts";
+import {
+  ANSWER_LOST_ERROR,
+  etcdError,
+  NO_CLUSTER_ERROR,
+  NOT_PROPOSED_ERROR,
+} from "../net/wire/etcd-errors.ts";
 import { isServingAndHasLeader } from "../api/http/probes.ts";
 import { FENCE_HEADER } from "../api/etcd/cluster/alarm-service.ts";
 import { createHealthWatchMethod } from "../api/etcd/cluster/health-service.ts";
@@ -148,6 +153,7 @@ function errorOfFailedCall(
   // A plain timeout invites a retry, which is safe only if the client sent retry ids.
   if (code === "UNKNOWN_OUTCOME")
     return call.header(RETRY_IDS_HEADER) === null ? ANSWER_LOST_ERROR : etcdError("request timed out");
-  if (code === "NO_CLUSTER" || (lacksLeader && requiresLeader(call))) return etcdError("no leader");
+  if (code === "NO_CLUSTER") return NO_CLUSTER_ERROR;
+  if (lacksLeader && requiresLeader(call)) return etcdError("no leader");
   return kind === "write" ? NOT_PROPOSED_ERROR : etcdError("request timed out");
 }

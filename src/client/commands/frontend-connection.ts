@@ -222,6 +222,7 @@ export class FrontendConnection implements Disposable {
           : "the cluster has no leader";
       return explain("unavailable", `${why}: nothing was done; see "raftkv status"`);
     }
+    if (reason === "noCluster") return explain("unavailable", `${address}: ${details}`);
     const outage = classifyOutage(ending);
     if (outage !== null) {
       const message = {
@@ -229,9 +230,10 @@ export class FrontendConnection implements Disposable {
         connection: `the connection to ${address} broke before the answer came`,
         cluster: `the cluster did not answer (${details})`,
       }[outage];
-      return changesNothing
-        ? explain("unavailable", `${message}: ${diagnosisHint(path)}`)
-        : explain("unknownOutcome", `${message}: a change may still take effect`);
+      if (changesNothing) return explain("unavailable", `${message}: ${diagnosisHint(path)}`);
+      return mayHaveApplied(error)
+        ? explain("unknownOutcome", `${message}: a change may still take effect`)
+        : explain("unavailable", `${message}: nothing was done; ${diagnosisHint(path)}`);
     }
     const code = errorCodeOfStatus(ending.status, reason);
     if (isCertificateRefusal(ending) && this.#dialer.tls?.credentials.hasCertificate !== true) {

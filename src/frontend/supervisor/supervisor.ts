@@ -5,10 +5,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import {
   describeMembers,
   newCluster,
-  NO_CLUSTER_MESSAGE,
   fillDefaultAddresses,
   type Cluster,
 } from "../../routing/calls/cluster.ts";
+import { NO_CLUSTER_MESSAGE } from "../../net/wire/etcd-errors.ts";
 import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/deadline.ts";
 import { MemberRpcClients } from "../../routing/calls/server-clients.ts";
 import { formatPeers } from "../../base/config/peers.ts";

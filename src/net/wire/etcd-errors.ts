@@ -22,6 +22,8 @@ export type ErrorReason =
   | "damaged"
   /** The key of a waiting Lock or Campaign was removed, although its lease lives. */
   | "lockKeyRemoved"
+  /** The frontend has no cluster. */
+  | "noCluster"
   | "noUser"
   | "invalidToken"
   | "overloaded"
@@ -125,14 +127,23 @@ export const NOT_PROPOSED_ERROR = grpcErrorWithReason(
   "context deadline exceeded",
 );
 
+export const NO_CLUSTER_ERROR: GrpcError = grpcErrorWithReason(
+  "noCluster",
+  STATUS.unavailable,
+  "etcdserver: no leader",
+);
+
+export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';
+
 export const DISKS_FULL_ERROR: GrpcError = grpcErrorWithReason(
   "diskFull",
   STATUS.resourceExhausted,
   "etcdserver: mvcc: database space exceeded",
 );
 
-/** Returns an error's text for users. For a full disk it adds the cause, which etcd's fixed text does not name. */
+/** Returns an error's text for users. It adds the causes that etcd's fixed texts do not name. */
 export function userFacingErrorText(message: string, reason: ErrorReason | null): string {
+  if (reason === "noCluster") return NO_CLUSTER_MESSAGE;
   const text = message.replace(/^etcdserver: /, "");
   return reason === "diskFull"
     ? `${text}: the disk is full. Delete keys and compact, or free disk space`

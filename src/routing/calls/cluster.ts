@@ -16,7 +16,6 @@ export type DefaultAddressLookup = (id: MemberId) => string;
 export type AddressOverrides = ReadonlyMap<MemberId, string>;
 
 export const CLUSTER_NOT_READY_MESSAGE = "the cluster is being started or searched for";
-export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';
 
 /** Returns a new cluster of servers 0 to `servers - 1`. */
 export function newCluster(clusterId: string, servers: number, addressOf: DefaultAddressLookup): Cluster {

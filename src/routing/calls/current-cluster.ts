@@ -1,6 +1,7 @@
 import { declarePendingWork } from "../../base/process/pending-work.ts";
 import type { Authenticator } from "../../auth/identity.ts";
-import { CLUSTER_NOT_READY_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
+import { CLUSTER_NOT_READY_MESSAGE, type Cluster } from "./cluster.ts";
+import { NO_CLUSTER_MESSAGE } from "../../net/wire/etcd-errors.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
