@@ -94,7 +94,7 @@ const DRAIN_TIMEOUT_MS = 1500;
 /** The shorter grace period after `drain`, when only final responses and errors remain to be sent. */
 const SHUTDOWN_GRACE_AFTER_DRAIN_MS = 100;
 
-export type GrpcListener = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
+export type GrpcListener = Pick<GrpcServer, "serve" | "listen" | "drain" | "disconnectClients" | "close">;
 export type GrpcServerFactory = (options: GrpcServerOptions) => GrpcListener;
 
 class HostResolvingGrpcServer extends GrpcServer {
@@ -253,6 +253,10 @@ export class RpcServer {
   drain(roundTripMs: number = 0): Promise<void> {
     this.#closeGraceMs = SHUTDOWN_GRACE_AFTER_DRAIN_MS;
     return this.#server.drain(CLOSE_GRACE_MS, callTimeoutMs(DRAIN_TIMEOUT_MS, roundTripMs));
+  }
+
+  disconnectClients(why: string): void {
+    this.#server.disconnectClients(why);
   }
 
   /** Refuses new calls, and aborts any in-flight calls that do not finish within a short grace period. */

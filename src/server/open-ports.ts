@@ -142,6 +142,7 @@ export class ListeningPort {
       listen: (hosts, port) =>
         requireDefined(this.#grpcListener, "the port has a server").listen(hosts, port),
       drain: async (streamsMs, unaryMs) => this.#grpcListener?.drain(streamsMs, unaryMs),
+      disconnectClients: (why) => this.#grpcListener?.disconnectClients(why),
       close: async (graceMs) => this.#grpcListener?.close(graceMs),
     };
     const given: GrpcServerOptions[] = [];

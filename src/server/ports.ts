@@ -127,6 +127,10 @@ export class MemberRpcServers {
     await Promise.all(this.#servedPorts.map(({ server }) => server.drain(roundTripMs)));
   }
 
+  disconnectClients(why: string): void {
+    for (const { server } of this.#servedPorts) server.disconnectClients(why);
+  }
+
   /** Drains only the client ports. Other members and health checks can still connect. */
   async drainClients(): Promise<void> {
     const forClients = this.#servedPorts.filter(

@@ -9,11 +9,13 @@ import type { Authenticator } from "../auth/identity.ts";
 import { callMemberOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
 import type { MemberAddressBook } from "../net/member-addresses.ts";
+import type { ClientRefusals } from "./access/client-refusals.ts";
 import { otherMembersOf } from "./peer-watch.ts";
 
 const PUBLISH_ATTRIBUTES_RETRY_MS = 50;
 const REMOVAL_FROM_CLUSTER_POLL_MS = 500;
 const PEER_RPC_TIMEOUT_MS = 1000;
+const NOT_A_MEMBER_MESSAGE = "this server is no longer a member of its cluster";
 
 export interface OwnMembershipDependencies {
   readonly clock: Clock;
@@ -128,6 +130,34 @@ export async function waitUntilRemoved(
     // Bitnami's entry script waits for this exact etcd message.
     { error: "the member has been permanently removed from the cluster" },
   );
+}
+
+/**
+ * Sends the clients of a removed member away, because their calls would wait for a leader that never comes. The process
+ * keeps running, so that it can be added again. It serves clients as soon as it has a leader.
+ */
+export async function refuseClientsWhileRemoved(
+  membership: OwnMembershipDependencies,
+  refusals: ClientRefusals,
+  disconnectClients: (why: string) => void,
+  stop: AbortSignal,
+): Promise<void> {
+  const { node, clock, log } = membership;
+  let admitClients: (() => void) | null = null;
+  node.addObserver({
+    afterTurn() {
+      if (admitClients === null || node.status().leaderId === null) return;
+      admitClients();
+      admitClients = null;
+    },
+  });
+  for (; !stop.aborted; await waitForNextPoll(clock, REMOVAL_FROM_CLUSTER_POLL_MS)) {
+    if (admitClients !== null || !(await peersReportThisMemberRemoved(membership))) continue;
+    if (stop.aborted || node.status().leaderId !== null) continue;
+    log.warn(`${NOT_A_MEMBER_MESSAGE}, and refuses clients. Stop it, or add it with "raftkv member add"`);
+    admitClients = refusals.refuseUntilLifted(NOT_A_MEMBER_MESSAGE);
+    disconnectClients(NOT_A_MEMBER_MESSAGE);
+  }
 }
 
 /**

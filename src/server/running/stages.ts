@@ -12,6 +12,7 @@ import {
   waitUntilCaughtUp,
   logFirstPeerConnections,
   publishMemberAttributes,
+  refuseClientsWhileRemoved,
   waitUntilRemoved,
 } from "../publishing.ts";
 import type { SetAsideFileCleaner } from "../set-aside-keeper.ts";
@@ -166,6 +167,11 @@ export function announceMember(member: AssembledMember): () => Promise<void> {
         () => stopping.signal.aborted || ended.resolve(),
       );
     logFirstPeerConnections(membership, stopping.signal).catch(ended.reject);
+  } else if (options.intent.kind === "manual") {
+    const disconnect = (why: string): void => ports.disconnectClients(why);
+    refuseClientsWhileRemoved(membership, server.clientRefusals, disconnect, stopping.signal).catch(
+      ended.reject,
+    );
   }
   return () => published ?? waitUntilCaughtUp(membership, stopping.signal);
 }

@@ -9,6 +9,7 @@ export function forbidReopeningPorts(host: string, newServer: GrpcServerFactory)
     return {
       serve: (connection) => server.serve(connection),
       drain: (streamsMs, unaryMs) => server.drain(streamsMs, unaryMs),
+      disconnectClients: (why) => server.disconnectClients(why),
       close: (graceMs) => server.close(graceMs),
       listen(hosts, port) {
         check(

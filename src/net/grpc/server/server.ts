@@ -249,6 +249,12 @@ export class GrpcServer {
     }
   }
 
+  /** Ends the calls of all clients, also their streams, by closing their connections. The server keeps listening. */
+  disconnectClients(why: string): void {
+    for (const connection of this.#connections.keys())
+      if (connection instanceof Http2Connection && !isPriorityConnection(connection)) connection.close(why);
+  }
+
   /** Refuses new calls, waits up to `graceMs` for in-flight calls, and then closes all connections. */
   async close(graceMs: number): Promise<void> {
     this.#state = "closing";
