@@ -10,7 +10,7 @@ import type { MethodDeclaration } from "../net/declaration.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import type { FairScheduler } from "../net/grpc/server/turn-queue.ts";
 import { createUnaryMethod } from "../net/grpc/server/unary-method.ts";
-import { parseListQuery } from "../net/wire/list-query.ts";
+import { CURSOR_WITH_REVISION_HEADER, parseListQuery } from "../net/wire/list-query.ts";
 import { RPC } from "../net/methods.ts";
 import { errorOfStatus } from "../net/rpc-client.ts";
 import { checkPut, checkPutManyAndCountBytes, parseKey } from "../net/wire/arguments.ts";
@@ -63,9 +63,14 @@ export function nativeRoutes(router: Router, queue: FairScheduler): readonly Ser
     validateRequestId(request),
   ];
   const { Get, List, Put, PutMany, Delete } = RPC.FrontEnd;
+  const listRoute: UnaryRoute = {
+    ...routeToSameMethod(List),
+    classify: classifyList,
+    metadataFor: () => [[CURSOR_WITH_REVISION_HEADER, "1"]],
+  };
   return [
     relayed(Get, routeToSameMethod(Get), checkGetKey, kindOfRead),
-    relayed(List, { ...routeToSameMethod(List), classify: classifyList }, parseListQuery, kindOfRead),
+    relayed(List, listRoute, parseListQuery, kindOfRead),
     relayed(Delete, { ...routeToSameMethod(Delete), withRetryIds: retryIdAppender("Delete") }, checkGetKey),
     relayed(Put, writeRoute("Put"), (put) => checkPut(put, limits)),
     relayed(PutMany, writeRoute("PutMany"), (batch) => checkPutManyAndCountBytes(batch, limits)),

@@ -1,5 +1,6 @@
 /** Implements FrontEnd.List on a member. It reports failures in the reply message instead of the gRPC status. */
 import { isUtf8 } from "node:buffer";
+import { CLIENT_ADDRESS_HEADER } from "../../auth/identity.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { memoryShares } from "../../base/process/memory-shares.ts";
 import { formatKey } from "../../engine/kv/damaged-values.ts";
@@ -8,13 +9,19 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { BYTES_PER_WORK_UNIT, type Steps } from "../../engine/kv/steps.ts";
 import { readWithoutBlocking, VALUES_TO_FETCH_AHEAD } from "../../engine/kv/cold-values.ts";
 import type { StoreReader, VersionId } from "../../engine/kv/store/store-reader.ts";
+import { revisionRefusal } from "../../engine/kv/txn/range-read.ts";
 import { ExpiringRevisionPin } from "../../engine/watch/client-pin.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { RPC } from "../../net/methods.ts";
 import { rangeOperationWithDefaults } from "../../net/requests/request-format.ts";
 import { services } from "../../net/wire/definition.ts";
-import { cursorAfter, parseListQuery, type ListQuery } from "../../net/wire/list-query.ts";
+import {
+  CURSOR_WITH_REVISION_HEADER,
+  cursorAfter,
+  parseListQuery,
+  type ListQuery,
+} from "../../net/wire/list-query.ts";
 import type { ListArgs, ListEntry, ListReply } from "../../net/wire/wire.ts";
 import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 import { SMALL_RESPONSE_BYTES } from "../etcd/kv/answer-size.ts";
@@ -54,22 +61,41 @@ async function list(context: ListContext, request: ListArgs, call: ServerCall): 
     operation: rangeOperationWithDefaults(query.range),
   });
   const caller = withDeadlineLeavingTimeToReply(call, context.requestTimeoutMs);
-  if (request.consistency === "LOCAL") await access.prepareSerializableRead(caller, needs);
-  else {
-    await access.prepareLinearizableRead(caller, needs);
-    if (node.isStandby) return STANDBY_REFUSAL;
-  }
-  const { store, revision } = machine;
+  const isLocal = request.consistency === "LOCAL";
+  // The earlier pages may have come from a member that is ahead of this one.
+  if (isLocal && (query.revision ?? 0) <= machine.revision)
+    await access.prepareSerializableRead(caller, needs);
+  else await access.prepareLinearizableRead(caller, needs);
+  if (!isLocal && node.isStandby) return STANDBY_REFUSAL;
+  const { store } = machine;
+  const revision = query.revision ?? machine.revision;
+  const refusal = revisionRefusal(store, revision);
+  if (refusal !== null) return refusalOfLostRevision(revision, refusal);
+  const cursorOf = (key: ByteString): string =>
+    cursorAfter(key, acceptsRevisionInCursor(call) ? revision : null);
   const pin = new ExpiringRevisionPin(machine, clock, revision);
   try {
     const plan = await runStepsOnQueue(queue, call, planPage(store, query, revision), pin);
     // The entries and their encoding exist at the same time.
     const keptBytes = 2 * plan.bytes + ENTRY_OVERHEAD_BYTES * plan.ids.length;
     if (keptBytes > SMALL_RESPONSE_BYTES) await call.memory.enterGate({ keptBytes, chunkBytes: 0 });
-    return await runStepsOnQueue(queue, call, readPage(store, query, plan), pin);
+    return await runStepsOnQueue(queue, call, readPage(store, query, plan, cursorOf), pin);
   } finally {
     pin.release();
   }
+}
+
+/** A frontend of release 0.8, which is upgraded after its members, would refuse every page but the first. */
+function acceptsRevisionInCursor(call: ServerCall): boolean {
+  return call.header(CLIENT_ADDRESS_HEADER) === null || call.header(CURSOR_WITH_REVISION_HEADER) !== null;
+}
+
+function refusalOfLostRevision(revision: Revision, why: "compacted" | "futureRevision"): Partial<ListReply> {
+  const fate = why === "compacted" ? "has been compacted" : "is from another cluster";
+  return {
+    code: "FAILED_PRECONDITION",
+    error: `the revision ${revision} of the earlier pages ${fate}: begin the list again, without a cursor`,
+  };
 }
 
 /** An entry that is larger than a page gets a page of its own. */
@@ -89,7 +115,12 @@ function* planPage(store: StoreReader, query: ListQuery, revision: Revision): St
   return { revision, ids, bytes, hasMore };
 }
 
-function* readPage(store: StoreReader, query: ListQuery, plan: PagePlan): Steps<Partial<ListReply>> {
+function* readPage(
+  store: StoreReader,
+  query: ListQuery,
+  plan: PagePlan,
+  cursorOf: (key: ByteString) => string,
+): Steps<Partial<ListReply>> {
   const pace = store.newWorkBudget();
   const entries: ListEntry[] = [];
   let lastKey: ByteString = "";
@@ -107,7 +138,7 @@ function* readPage(store: StoreReader, query: ListQuery, plan: PagePlan): Steps<
     // Most clients cannot decode a message with a string that is not UTF-8.
     if (!isUtf8(entry.key) || !isUtf8(entry.value)) {
       if (entries.length === 0)
-        return refusalOfBinaryEntry(key, isUtf8(entry.key) ? "value of the key" : "key");
+        return refusalOfBinaryEntry(key, isUtf8(entry.key) ? "value of the key" : "key", cursorOf(key));
       break;
     }
     entries.push(entry);
@@ -115,17 +146,17 @@ function* readPage(store: StoreReader, query: ListQuery, plan: PagePlan): Steps<
     if (pace.chargeAndCheckExhausted(1 + entry.value.length / BYTES_PER_WORK_UNIT)) yield;
   }
   const hasMore = plan.hasMore || entries.length < plan.ids.length;
-  return { code: "OK", entries, cursor: hasMore ? cursorAfter(lastKey) : "", revision: plan.revision };
+  return { code: "OK", entries, cursor: hasMore ? cursorOf(lastKey) : "", revision: plan.revision };
 }
 
 function listedValueLength(store: StoreReader, { keysOnly }: ListQuery, id: VersionId): number {
   return keysOnly ? 0 : store.numericField(id, "valueLength");
 }
 
-function refusalOfBinaryEntry(key: ByteString, part: string): Partial<ListReply> {
+function refusalOfBinaryEntry(key: ByteString, part: string, cursor: string): Partial<ListReply> {
   return {
     code: "FAILED_PRECONDITION",
     error: `the ${part} ${formatKey(key)} is not UTF-8 text: read it with etcd's API, or skip it with the cursor of this reply`,
-    cursor: cursorAfter(key),
+    cursor,
   };
 }

@@ -83,6 +83,34 @@ test("List pages through a prefix, and refuses bad arguments", () =>
       });
   }));
 
+test("all pages of a List show one revision, at any member, or fail once it is compacted", () =>
+  withCluster(async (site) => {
+    const [, follower = site.machines[0]] = await leaderFirst(site);
+    const [api, member] = [new SimEtcdApi(await startFrontend(site)), new SimEtcdApi(follower)];
+    for (const key of ["jobs/m", "jobs/n", "jobs/z"]) await put(api, key, "old");
+    const { cursor, revision } = await list(api, "jobs/", { limit: 1 });
+    await remove(api, "jobs/z");
+    for (const key of ["jobs/a", "jobs/n", "jobs/o"]) await put(api, key, "new");
+    for (const consistency of ["LINEARIZABLE", "LOCAL"] as const) {
+      const second = await list(member, "jobs/", { cursor, limit: 1, consistency });
+      const third = await list(api, "jobs/", { cursor: second.cursor, consistency });
+      expect([second, third]).toMatchObject([
+        { entries: ["jobs/n=old"], revision },
+        { entries: ["jobs/z=old"], revision, cursor: "" },
+      ]);
+    }
+    await administer(site, "KV/Compact", [1, revision + 1]);
+    for (const [stale, why] of [
+      [cursor, "compacted"],
+      [`${cursor}000`, "another cluster"],
+    ] as const)
+      expect(await list(api, "jobs/", { cursor: stale })).toMatchObject({
+        code: "FAILED_PRECONDITION",
+        error: expect.stringContaining(why),
+        cursor: "",
+      });
+  }));
+
 test("List names a key or value that is not UTF-8, and can continue after it", () =>
   withCluster(async (site) => {
     const api = new SimEtcdApi(await startFrontend(site));
