@@ -105,6 +105,7 @@ export interface Reply {
   readonly value: Buffer;
   readonly code: Code;
   readonly found: boolean;
+  readonly revision?: number;
 }
 
 export interface State {

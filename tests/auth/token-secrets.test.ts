@@ -244,7 +244,7 @@ longTest(
     expect(await useEverywhere(later)).toEqual(urls.map(() => "accepted"));
     await client.put("k", "after");
     // The frontend verifies the token of this call itself.
-    const request = { method: "POST", headers: { authorization: token }, body: '{"arg":2}' };
+    const request = { method: "POST", headers: { authorization: token }, body: '{"id":2}' };
     expect(await (await fetch(`http://${address}/v3/raftkv/StopServer`, request)).text()).toContain(
       "invalid auth token",
     );

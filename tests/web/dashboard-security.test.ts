@@ -48,7 +48,9 @@ function forceKill(page: Page): Promise<number> {
   return page.evaluate(async () => {
     const token = sessionStorage.getItem("raftkv-token");
     const headers = token === null ? {} : { authorization: token };
-    return (await fetch("/v3/raftkv/StopServer", { method: "POST", headers, body: '{"kill": true}' })).status;
+    return (
+      await fetch("/v3/raftkv/StopServer", { method: "POST", headers, body: '{"id": 0, "kill": true}' })
+    ).status;
   });
 }
 
@@ -182,10 +184,11 @@ longTest("another website can neither act on the cluster nor frame the dashboard
   await page.goto(other.url.href);
   await waitFor("the frame is refused", () => errors.join().includes("frame-ancestors"));
   await page.evaluate(async (url) => {
-    for (const path of ["kv/put", "raftkv/StopServer"]) {
-      await fetch(`${url}v3/${path}`, { method: "POST", mode: "no-cors", body: '{"key": "YQ=="}' }).catch(
-        () => {},
-      );
+    for (const [path, body] of Object.entries({
+      "kv/put": '{"key": "YQ=="}',
+      "raftkv/StopServer": '{"id": 0}',
+    })) {
+      await fetch(`${url}v3/${path}`, { method: "POST", mode: "no-cors", body }).catch(() => {});
     }
   }, site.url);
   expect(await site.cluster.get("a")).toBeNull();

@@ -1,5 +1,7 @@
 /** Formats gRPC errors for the clients of the JSON gateway. */
 import { STATUS, type GrpcError } from "../../net/grpc/status.ts";
+import { ERROR_WIRE_MAPPINGS, errorCodeFromWire } from "../../net/wire/error-codes.ts";
+import type { WireCode } from "../../net/wire/wire.ts";
 
 /** Maps gRPC statuses to HTTP statuses, as in https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto */
 const HTTP_STATUS_BY_GRPC_CODE: ReadonlyMap<number, number> = new Map([
@@ -27,7 +29,14 @@ export function jsonErrorResponse(error: GrpcError, text: string = errorToJson(e
   });
 }
 
-export function httpStatusOf(grpcStatus: number): number {
+/** Returns the HTTP status for the `code` of a reply of raft.proto. */
+export function httpStatusOfReplyCode(code: WireCode): number {
+  return httpStatusOf(
+    code === "OK" ? STATUS.ok : STATUS[ERROR_WIRE_MAPPINGS[errorCodeFromWire(code)].status],
+  );
+}
+
+function httpStatusOf(grpcStatus: number): number {
   return HTTP_STATUS_BY_GRPC_CODE.get(grpcStatus) ?? 500;
 }
 

@@ -11,7 +11,7 @@ import type protobuf from "protobufjs";
 import { requireDefined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
-import { lengthPrefixOf } from "../../net/grpc/message.ts";
+import { LENGTH_PREFIX_BYTES, lengthPrefixOf } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
@@ -21,10 +21,11 @@ import { etcdSchema, resolveSchemaMethod } from "../../net/wire/etcd-schema.ts";
 import { jsonRequestTimeoutMs } from "./json-deadline.ts";
 import { jsonToProtobuf } from "./json-request.ts";
 import { JsonResponseConverter } from "./json-response.ts";
-import { isKeyCall, schemaWithTextKeys, statusOfKeyReply } from "./key-calls.ts";
+import { parseConditionalWrite, serveConditionalWrite } from "./conditional-write.ts";
+import { completeKeyReply, isKeyCall, schemaWithTextKeys } from "./key-calls.ts";
 import { CLIENT_GONE_ERROR, GatewaySlots } from "./gateway-slots.ts";
 import { BodyLayout, JsonResponseBody } from "./json-body.ts";
-import { errorLine, httpStatusOf, jsonErrorResponse } from "./json-errors.ts";
+import { errorLine, httpStatusOfReplyCode, jsonErrorResponse } from "./json-errors.ts";
 import { acquireGatewayClient } from "./gateway-clients.ts";
 import { ProcessLocal } from "../../base/process/process-local.ts";
 import { metadataOfJsonRequest } from "./json-metadata.ts";
@@ -66,7 +67,8 @@ export function jsonGateway(serve: (connection: ByteStream) => void): HttpHandle
       return jsonErrorResponse(WEBSOCKET_UNSUPPORTED_ERROR);
     if (request.method !== "POST")
       return jsonErrorResponse(new GrpcError(STATUS.unimplemented, "Method Not Allowed"));
-    if (isKeyCall(method) && request.target.includes("?")) return jsonErrorResponse(QUERY_UNSUPPORTED_ERROR);
+    if (method.startsWith("raft.") && request.target.includes("?"))
+      return jsonErrorResponse(QUERY_UNSUPPORTED_ERROR);
     const slots = new GatewaySlots(request);
     request.responseEvents.once("close", () => slots.close());
     try {
@@ -92,9 +94,10 @@ async function callGrpcMethod(
   const { requestStream, responseStream } = method;
   const timeoutMs = jsonRequestTimeoutMs(request);
   const metadata = metadataOfJsonRequest(request);
-  const requests = await runOnScheduler(request, () =>
-    encodeGrpcRequests(method, request.body, isKeyCall(name)),
-  );
+  const { requests, write } = await runOnScheduler(request, () => {
+    const requests = encodeGrpcRequests(method, request.body);
+    return { requests, write: parseConditionalWrite(method, requests.subarray(LENGTH_PREFIX_BYTES)) };
+  });
   throwIfDisconnected(request);
   const type = requireDefined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
@@ -103,13 +106,21 @@ async function callGrpcMethod(
     serve,
     jsonConversionQueue.get().clock,
   );
+  if (write !== null) {
+    const onDelayedByRateLimit = (): void => slots.releaseCall();
+    const reply = serveConditionalWrite(write, {
+      client,
+      timeoutMs,
+      metadata,
+      request,
+      onDelayedByRateLimit,
+    });
+    return reply.finally(() => release(!request.responseEvents.destroyed));
+  }
   const isStream = requestStream === true || responseStream === true;
   const layout = new BodyLayout(request, isStream, form);
-  let status = 200;
   const responses: JsonResponseConverter = new JsonResponseConverter(type, form, {
-    onNativeResponse: (reply) => {
-      if (isKeyCall(name)) status = httpStatusOf(statusOfKeyReply(reply));
-    },
+    completeNativeResponse: (reply) => completeKeyReply(name, reply),
     startCall: (handler) => client.call(`/${name}`, { timeoutMs, metadata }, handler),
     adjustBufferedBytes: request.chargeMemory,
     onDelayedByRateLimit: () => slots.releaseCall(),
@@ -149,7 +160,7 @@ async function callGrpcMethod(
     return new Response(chunks, { headers: { ...headers, "transfer-encoding": "chunked" } });
   }
   close();
-  return new Response(first, { status, headers });
+  return new Response(first, { status: httpStatusOfReplyCode(responses.replyCode), headers });
 }
 
 async function runOnScheduler<R>(request: HttpRequest, work: () => R): Promise<R> {
@@ -178,14 +189,9 @@ function lookUpMethodDefinition(name: string): protobuf.Method {
 function encodeGrpcRequests(
   { name, resolvedRequestType, requestStream }: protobuf.Method,
   body: Buffer,
-  refusesUnknownFields: boolean,
 ): Buffer {
   try {
-    const messages = jsonToProtobuf(
-      requireDefined(resolvedRequestType, `${name} has no request`),
-      body,
-      refusesUnknownFields,
-    );
+    const messages = jsonToProtobuf(requireDefined(resolvedRequestType, `${name} has no request`), body);
     if (messages.length > 1 && requestStream !== true)
       throw new GrpcError(
         STATUS.invalidArgument,

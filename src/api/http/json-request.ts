@@ -1,6 +1,8 @@
 /**
- * Converts JSON requests to protobuf (https://protobuf.dev/programming-guides/json/). As in etcd, unknown fields are
- * ignored. An unknown enum name is refused: ignoring it would, for example, make a transaction compare the wrong thing.
+ * Converts JSON requests to protobuf (https://protobuf.dev/programming-guides/json/). An unknown field is ignored
+ * in etcd's messages, as etcd does, and refused in those of raft.proto.
+ *
+ * An unknown enum name is refused: ignoring it would, for example, make a transaction compare the wrong thing.
  *
  * protobufjs's `fromObject` is not used, because it accepts malformed values: it converts "zz" to 0, and "false" to
  * true.
@@ -8,6 +10,7 @@
 import { isUtf8 } from "node:buffer";
 import protobuf from "protobufjs";
 import { requireDefined } from "../../base/assert.ts";
+import type { RaftKvError } from "../../base/errors.ts";
 import { integerTag } from "../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { invalidArgumentError } from "../../base/received.ts";
@@ -29,6 +32,23 @@ const NUMBER_PATTERN = /^(-?(?:0|[1-9]\d*))(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
 
 const MAX_SHOWN_NAME_LENGTH = 100;
 
+const EMPTY_OBJECT: Json = { kind: "object", members: [] };
+
+/** The default of these fields would let a mistake empty a key, or start or stop server 0. */
+const REQUIRED_FIELDS: ReadonlySet<string> = new Set([
+  ".raft.JsonPut.value",
+  ".raft.IntegerArg.arg",
+  ".raft.StopServerArgs.id",
+]);
+
+/** A script sends null for a variable that it has failed to set. That must not make a write unconditional. */
+const FIELDS_THAT_REFUSE_NULL: ReadonlySet<string> = new Set([
+  ...REQUIRED_FIELDS,
+  ".raft.JsonPut.ifRevision",
+  ".raft.JsonDelete.ifRevision",
+]);
+
+const requiredFieldsByType = new Map<protobuf.Type, readonly protobuf.Field[]>();
 const fieldsByTypeAndName = new Map<protobuf.Type, Map<string, protobuf.Field>>();
 
 const writer = new MessageWriter();
@@ -37,33 +57,25 @@ const writer = new MessageWriter();
  * Converts each JSON object in an HTTP body to a protobuf message. An empty body becomes one empty message. Throws
  * RaftKvError "invalidArgument".
  */
-export function jsonToProtobuf(
-  type: protobuf.Type,
-  body: Buffer,
-  refusesUnknownFields: boolean = false,
-): readonly Buffer[] {
+export function jsonToProtobuf(type: protobuf.Type, body: Buffer): readonly Buffer[] {
   if (!isUtf8(body)) throw invalidArgumentError("the request is not valid UTF-8");
   const values = parseJsonSequence(body.toString());
-  if (values.length === 0) return [Buffer.alloc(0)];
-  return values.map((json) => {
-    if (refusesUnknownFields) requireKnownFields(type, json);
+  return (values.length === 0 ? [EMPTY_OBJECT] : values).map((json) => {
     writer.clear();
     writeJsonObjectAsProtobuf(type, json, "");
     return writer.toBuffer(0);
   });
 }
 
-/** Checks the top-level fields of a request. A put must state its value, so that a mistake does not empty the key. */
-function requireKnownFields(type: protobuf.Type, json: Json): void {
-  if (json.kind !== "object") return;
-  for (const [name] of json.members)
-    if (findFieldByName(type, name) === undefined)
-      throw invalidArgumentError(
-        `${JSON.stringify(name.slice(0, MAX_SHOWN_NAME_LENGTH))} is not a field of ${type.name}: see raft.proto`,
-      );
-  const hasValue = json.members.some(([name, value]) => name === "value" && value.kind !== "null");
-  if (!hasValue && findFieldByName(type, "value") !== undefined)
-    throw invalidArgumentError('"value" is missing');
+/** Returns whether a message is one of RaftKV's own API. */
+function isNativeMessage(type: protobuf.Type): boolean {
+  return type.fullName.startsWith(".raft.");
+}
+
+function unknownFieldError(type: protobuf.Type, path: string): RaftKvError {
+  const known = type.fieldsArray.map(({ name }) => name).join(", ") || "none";
+  const shown = JSON.stringify(path.slice(0, MAX_SHOWN_NAME_LENGTH));
+  return invalidArgumentError(`${shown} is not a field of this call. Its fields are: ${known}`);
 }
 
 /**
@@ -76,11 +88,18 @@ function writeJsonObjectAsProtobuf(type: protobuf.Type, json: Json, path: string
   const chosen = new Map<protobuf.OneOf, string>();
   for (const [name, value] of json.members.toReversed()) {
     const field = findFieldByName(type, name);
-    if (field === undefined) continue;
     const fieldPath = path === "" ? name : `${path}.${name}`;
+    if (field === undefined) {
+      if (isNativeMessage(type)) throw unknownFieldError(type, fieldPath);
+      continue;
+    }
     if (seen.has(field)) throw invalidArgumentError(`${fieldPath} is given twice`);
     seen.add(field);
-    if (value.kind === "null") continue;
+    if (value.kind === "null") {
+      if (FIELDS_THAT_REFUSE_NULL.has(field.fullName))
+        throw invalidArgumentError(`${fieldPath} must not be null`);
+      continue;
+    }
     if (field.partOf !== null) {
       const other = chosen.get(field.partOf);
       if (other !== undefined)
@@ -90,6 +109,14 @@ function writeJsonObjectAsProtobuf(type: protobuf.Type, json: Json, path: string
     if (field.repeated) writeRepeatedField(field, value, fieldPath);
     else writeValue(field, value, fieldPath);
   }
+  const missing = requiredFieldsOf(type).find((field) => !seen.has(field));
+  if (missing !== undefined) throw invalidArgumentError(`"${missing.name}" is missing`);
+}
+
+function requiredFieldsOf(type: protobuf.Type): readonly protobuf.Field[] {
+  return requiredFieldsByType.getOrInsertComputed(type, () =>
+    type.fieldsArray.filter(({ fullName }) => REQUIRED_FIELDS.has(fullName)),
+  );
 }
 
 /** Accepts both names of each field: "range_end" and "rangeEnd". */

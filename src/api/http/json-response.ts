@@ -9,6 +9,7 @@ import type { CallEnd, ClientCall, ResponseHandler } from "../../net/grpc/client
 import type { HeaderField } from "../../net/grpc/http2/hpack/header-table.ts";
 import { hasDelayedByRateLimitHeader } from "../limits/delay-notice.ts";
 import { LENGTH_PREFIX_BYTES } from "../../net/grpc/message.ts";
+import type { WireCode } from "../../net/wire/wire.ts";
 import { ResponseBytes } from "./response-bytes.ts";
 
 /**
@@ -43,8 +44,8 @@ export interface JsonConverterOptions {
   readonly adjustBufferedBytes: (bytes: number) => void;
   /** Called when a rate limit starts to delay the call. */
   readonly onDelayedByRateLimit?: () => void;
-  /** Called with each response of the "raft" dialect before it is converted. May throw GrpcError. */
-  readonly onNativeResponse?: (bytes: Buffer) => void;
+  /** Returns the fields to add to a response of the "raft" dialect, before it is converted. May throw GrpcError. */
+  readonly completeNativeResponse?: (bytes: Buffer) => object;
   /** Runs `work` now, or in a later event loop turn if the current one has used up its time. */
   readonly runOnScheduler: <R>(work: () => R) => Promise<R>;
   /** Resolves when a response that takes several steps may be received. Its rejection ends the call. */
@@ -62,6 +63,8 @@ export class JsonResponseConverter implements ResponseHandler {
   isMidMessage = false;
   /** Whether the response of the last JSON chunk is too large to build its JSON whole. */
   isLargeMessage = false;
+  /** The field `code` of the last response, in which some calls of raft.proto report a failure. */
+  replyCode: WireCode = "OK";
   readonly #dialect: JsonDialect;
   readonly #options: JsonConverterOptions;
   readonly #jsonChunks: AsyncGenerator<string, void>;
@@ -113,10 +116,9 @@ export class JsonResponseConverter implements ResponseHandler {
       if (byteLength <= BYTES_PER_STEP || this.#dialect === "raft") {
         const bytes = await source.take(byteLength);
         this.#isAdmitted = false;
-        if (this.#dialect === "raft") this.#options.onNativeResponse?.(bytes);
         yield await this.#encodeOnScheduler(bytes, () =>
           this.#dialect === "raft"
-            ? JSON.stringify(type.toObject(type.decode(bytes), NATIVE_API_JSON_OPTIONS))
+            ? this.#nativeResponseToJson(type, bytes)
             : messageToJson(type, new MessageCursor(bytes)),
         );
         continue;
@@ -130,6 +132,13 @@ export class JsonResponseConverter implements ResponseHandler {
       this.#isAdmitted = false;
       yield "}";
     }
+  }
+
+  #nativeResponseToJson(type: protobuf.Type, bytes: Buffer): string {
+    const added = this.#options.completeNativeResponse?.(bytes);
+    const reply = type.toObject(type.decode(bytes), NATIVE_API_JSON_OPTIONS);
+    this.replyCode = reply["code"] ?? "OK";
+    return JSON.stringify({ ...reply, ...added });
   }
 
   async #measureIfRequired(type: protobuf.Type, byteLength: number): Promise<void> {

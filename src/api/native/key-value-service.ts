@@ -175,6 +175,8 @@ export async function getValue(
   >,
   request: StringArg,
   call: CallContext,
+  /** Called right after the value was read, before any further write is applied. */
+  onRead?: () => void,
 ): Promise<MessageToSend<KeyValue>> {
   const { node, authorizer, limits, getValueLength, peerPortRequiresTls } = context;
   // `parseKey` returns a copy of the key. The response must use `key`, because `request.arg` points into the request's
@@ -206,11 +208,12 @@ export async function getValue(
   let value: string | undefined;
   try {
     value = node.get(key);
+    onRead?.();
   } catch (error) {
     if (!(error instanceof DamagedValueError)) throw error;
     const deadline = call instanceof ServerCall ? call : null;
     if (error.isRepairStillPossible && (await waitForValueRepair(context.clock, deadline, error)))
-      return getValue(context, request, call);
+      return getValue(context, request, call, onRead);
     return {
       key,
       error: error.clientMessage,

@@ -4,6 +4,7 @@
  */
 import type { EtcdWriteCommand } from "../../engine/kv/commands/command.ts";
 import { validateFrontendRetryIds, validateRequestId } from "../../engine/kv/commands/write-ids.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { parseKey, parsePut, parsePutMany } from "../../net/wire/arguments.ts";
 import { singleKeyDeleteOperation } from "../../net/requests/request-format.ts";
 import type { GetKey } from "../../net/wire/wire.ts";
@@ -20,7 +21,11 @@ import {
 } from "./native-write.ts";
 import { STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 
-export function createMemberKeyHandlers(context: NativeKeyValueServiceContext): KeyHandlers {
+interface MemberKeysContext extends NativeKeyValueServiceContext {
+  readonly machine: StateReader;
+}
+
+export function createMemberKeyHandlers(context: MemberKeysContext): KeyHandlers {
   return {
     Get: (request, call) => catchAsFrontendReply(() => get(context, request, call)),
     Put: (request, call) => writeOrForwardToLeader(context, call, () => parsePut(request, context.limits)),
@@ -48,7 +53,7 @@ async function deleteKey(
 }
 
 async function get(
-  context: NativeKeyValueServiceContext,
+  context: MemberKeysContext,
   request: GetKey,
   call: CallContext,
 ): Promise<ReplyFromFrontend> {
@@ -61,17 +66,22 @@ async function get(
     );
     if (context.node.isStandby) return failedReply("FAILED_PRECONDITION", STANDBY_ERROR_TEXT);
   }
+  let revision = 0;
+  const readRevision = (): void => {
+    revision = context.machine.store.get(key)?.modRevision ?? 0;
+  };
   const {
     code = "OK",
     error = "",
     value = "",
     found = false,
-  } = await getValue(context, { arg: request.key, consistency: "LOCAL" }, call);
+  } = await getValue(context, { arg: request.key, consistency: "LOCAL" }, call, readRevision);
   return code === "OK"
     ? {
         ...OK_REPLY,
         value: typeof value === "string" ? Buffer.from(value, "latin1") : (value as Buffer),
         found,
+        revision,
       }
     : failedReply(code, error);
 }

@@ -2,12 +2,13 @@ import { parseIntegerArgument, parseKeyArgument, rejectUnknownOptions } from "./
 import type { FailoverConnection } from "../core/connection.ts";
 import { KvError } from "../core/errors.ts";
 import type { ClientResources } from "./client-resources.ts";
+import { createDeleteMethod } from "./delete.ts";
 import { createPutMethod } from "./put.ts";
 import { history, watch } from "./reading/changes.ts";
 import { count, listEntries, listKeyNames } from "./reading/lists.ts";
 import { LiveMirror } from "./reading/mirror.ts";
 import { RPCS, responseRevision } from "../core/rpcs.ts";
-import { sendGuardedTxn, transactionRequest } from "./transaction.ts";
+import { transactionRequest } from "./transaction.ts";
 import { remainingTtl, sendTxnWithTtls } from "./ttl.ts";
 import type { UpdateQueues } from "./update-queues.ts";
 import type { Store } from "./types.ts";
@@ -48,20 +49,7 @@ export function newStore<Value, Input>(
 
     put: createPutMethod(connection, codec),
 
-    async delete(keys, options = {}) {
-      rejectUnknownOptions(options, "guard");
-      const request = await transactionRequest({ success: [{ delete: keys }] }, codec);
-      const response = await sendGuardedTxn(
-        connection,
-        request,
-        options.guard,
-        connection.newTimeBudget(options),
-      );
-      return {
-        revision: responseRevision(response),
-        deleted: Number(response.responses[0]?.response_delete_range?.deleted),
-      };
-    },
+    delete: createDeleteMethod(connection, codec),
 
     update: createUpdateMethod(connection, codec, updateQueues),
 

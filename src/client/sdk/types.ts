@@ -49,6 +49,11 @@ export interface ConditionalPutOptions extends PutOptions {
   readonly ifRevision: number;
 }
 
+export interface ConditionalDeleteOptions extends WriteOptions {
+  /** The key is deleted only if its `modRevision` is this one. */
+  readonly ifRevision: number;
+}
+
 export interface UpdateOptions extends WriteOptions {
   /**
    * Deletes each key that has no lease yet after this many seconds. A key that has a TTL or another lease keeps it, so
@@ -247,6 +252,11 @@ export interface Store<Value, Input = Value> {
     options: ConditionalPutOptions,
   ): Promise<{ readonly revision: number; readonly succeeded: boolean }>;
   put(key: Bytes, value: Input, options?: PutOptions): Promise<{ readonly revision: number }>;
+  /** Deletes the key if it has the revision `ifRevision`. Otherwise nothing is deleted, and `succeeded` is false. */
+  delete(
+    key: Bytes,
+    options: ConditionalDeleteOptions,
+  ): Promise<{ readonly revision: number; readonly deleted: number; readonly succeeded: boolean }>;
   delete(
     keys: Bytes | Keys,
     options?: WriteOptions,

@@ -84,6 +84,10 @@ interface ConditionalPutOptions extends PutOptions {
     /** The put takes effect only if the key's `modRevision` is this one. 0 means that the key must not exist. */
     readonly ifRevision: number;
 }
+interface ConditionalDeleteOptions extends WriteOptions {
+    /** The key is deleted only if its `modRevision` is this one. */
+    readonly ifRevision: number;
+}
 interface UpdateOptions extends WriteOptions {
     /**
      * Deletes each key that has no lease yet after this many seconds. A key that has a TTL or another lease keeps it, so
@@ -278,6 +282,12 @@ interface Store<Value, Input = Value> {
     put(key: Bytes, value: Input, options?: PutOptions): Promise<{
         readonly revision: number;
     }>;
+    /** Deletes the key if it has the revision `ifRevision`. Otherwise nothing is deleted, and `succeeded` is false. */
+    delete(key: Bytes, options: ConditionalDeleteOptions): Promise<{
+        readonly revision: number;
+        readonly deleted: number;
+        readonly succeeded: boolean;
+    }>;
     delete(keys: Bytes | Keys, options?: WriteOptions): Promise<{
         readonly revision: number;
         readonly deleted: number;
@@ -440,4 +450,4 @@ declare const DELETE: Deletion;
 declare function connect(options?: ConnectOptions): Promise<Client>;
 
 export { DELETE, KvError, connect };
-export type { Bytes, CallOptions, Change, ChangesOptions, Client, CloseOptions, Condition, ConditionalPutOptions, ConnectOptions, Deletion, Entry, Guard, InvalidOptions, KeyListing, Keys, KvErrorCode, Leader, Lease, LeaseOptions, ListOptions, Listing, Lock, LockOptions, Mirror, MirrorChange, MirrorOptions, Named, Operation, PastChange, PutOptions, ReadOptions, Registration, Schema, Store, Transaction, TransactionResult, UpdateOptions, View, WatchEvent, WatchOptions, WriteOptions };
+export type { Bytes, CallOptions, Change, ChangesOptions, Client, CloseOptions, Condition, ConditionalDeleteOptions, ConditionalPutOptions, ConnectOptions, Deletion, Entry, Guard, InvalidOptions, KeyListing, Keys, KvErrorCode, Leader, Lease, LeaseOptions, ListOptions, Listing, Lock, LockOptions, Mirror, MirrorChange, MirrorOptions, Named, Operation, PastChange, PutOptions, ReadOptions, Registration, Schema, Store, Transaction, TransactionResult, UpdateOptions, View, WatchEvent, WatchOptions, WriteOptions };

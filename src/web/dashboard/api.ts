@@ -3,7 +3,7 @@ import { classifyError, hasErrorName } from "../../client/core/classify.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
-import type { CallerRights, ServiceRpcs, WireReply, AsJson } from "../../net/wire/wire.ts";
+import type { CallerRights, ClusterStatus, ServiceRpcs, WireReply, AsJson } from "../../net/wire/wire.ts";
 import { capitalizedMessage } from "./format.ts";
 
 /**
@@ -22,9 +22,19 @@ export const tokenEvents = new EventTarget();
 /** The error of a write that may or may not take effect. */
 export class UnknownOutcomeError extends Error {}
 
-interface ErrorJson {
-  readonly code?: number;
-  readonly message?: string;
+/** A gRPC status, or a reply of raft.proto that reports a failure. */
+type ErrorJson =
+  | { readonly code?: number; readonly message?: string; readonly error?: undefined }
+  | Pick<WireReply, "code" | "error">;
+
+/** The error of a call whose reply reports a failure. */
+class FailedReplyError extends Error {
+  readonly reply: object;
+
+  constructor(reply: Pick<WireReply, "error">) {
+    super(reply.error);
+    this.reply = reply;
+  }
 }
 
 export interface ViewerRights extends Omit<CallerRights, "permissions"> {
@@ -55,9 +65,9 @@ export async function post(
     throw new Error(`RaftKV does not answer at ${location.host}.`, { cause });
   });
   if (response.ok) return response;
-  const { code, message = `RaftKV answers with status ${response.status}.` }: ErrorJson = await response
-    .json()
-    .catch(() => ({}));
+  const failure: ErrorJson = await response.json().catch(() => ({}));
+  if (failure.error !== undefined) throw new FailedReplyError(failure);
+  const { code, message = `RaftKV answers with status ${response.status}.` } = failure;
   const cause = code === undefined ? undefined : new GrpcError(code, message);
   if (hasErrorName(cause, "invalidToken", "oldToken")) {
     tokenEvents.dispatchEvent(new Event("refused"));
@@ -95,8 +105,17 @@ export async function sendWriteRequest<Answer>(path: string, request: object): P
 export async function callClusterManagementRpc<
   M extends "NewCluster" | "StartServer" | "StopServer" | "TransferLeadership",
 >(method: M, request: ServiceRpcs["FrontEnd"][M]["request"]): Promise<void> {
-  const { error } = await call<WireReply>(`raftkv/${method}`, request);
-  if (error !== "") throw new Error(error);
+  await call(`raftkv/${method}`, request);
+}
+
+/** Resolves to the status, also if it reports that there is no cluster yet. */
+export async function fetchStatus(timeoutMs?: number): Promise<ClusterStatus> {
+  try {
+    return await call<ClusterStatus>("raftkv/Status", {}, timeoutMs);
+  } catch (error) {
+    if (error instanceof FailedReplyError) return error.reply as ClusterStatus;
+    throw error;
+  }
 }
 
 export async function fetchRights(): Promise<ViewerRights> {

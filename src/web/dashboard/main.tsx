@@ -1,11 +1,10 @@
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { clusterProblems, type Problem } from "../../health/problems.ts";
-import type { ClusterStatus } from "../../net/wire/wire.ts";
 import { Header } from "../shared/header.tsx";
 import { AccountMenu } from "./account.tsx";
 import { Alert, OutageReasonContext } from "./alert.tsx";
-import { call, fetchRights } from "./api.ts";
+import { fetchRights, fetchStatus } from "./api.ts";
 import { periodFromUrlHash } from "./charts/period.ts";
 import { ClusterView } from "./cluster-view.tsx";
 import { usePolling, useRerenderOnEvent } from "./hooks.ts";
@@ -33,7 +32,7 @@ function Dashboard() {
   const view = VIEWS.find((name) => location.hash.startsWith(`#${name.toLowerCase()}`)) ?? "Cluster";
   const [recentChanges, setRecentChanges] = useState(0);
   const { value: status, error } = usePolling(
-    () => call<ClusterStatus>("raftkv/Status", {}, STATUS_TIMEOUT_MS),
+    () => fetchStatus(STATUS_TIMEOUT_MS),
     recentChanges > 0 ? FAST_STATUS_POLL_MS : STATUS_POLL_MS,
   );
   const {

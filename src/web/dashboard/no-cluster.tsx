@@ -1,6 +1,5 @@
-import type { ClusterStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";
-import { call, callClusterManagementRpc } from "./api.ts";
+import { callClusterManagementRpc, fetchStatus } from "./api.ts";
 import { useAction } from "./hooks.ts";
 import type { ClusterProps } from "./server-card.tsx";
 
@@ -10,7 +9,7 @@ export function NoCluster({ status, mayManage, onClusterChanged }: ClusterProps)
 
   const create = async (servers: number): Promise<void> => {
     // The status is checked again, because NewCluster would replace a cluster that was created since the last poll.
-    const { code } = await call<ClusterStatus>("raftkv/Status");
+    const { code } = await fetchStatus();
     if (code === "NO_CLUSTER") await callClusterManagementRpc("NewCluster", { arg: servers });
     onClusterChanged();
   };

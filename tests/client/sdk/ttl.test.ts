@@ -35,6 +35,20 @@ withEachServer(({ it }) => {
     expect([await kv.ttl("k"), await kv.ttl("unused")]).toEqual([Infinity, undefined]);
   });
 
+  it("a conditional delete removes only the version that was read", async ({ kv }) => {
+    const stale = (await kv.put("k", "1")).revision;
+    const ifRevision = (await kv.put("k", "2")).revision;
+    expect(await kv.delete("k", { ifRevision: stale })).toMatchObject({ succeeded: false, deleted: 0 });
+    const mistakes = [
+      kv.delete("k", { ifRevision: undefined as never }),
+      kv.delete("k", { ifRevision: -1 }),
+      kv.delete({ prefix: "k" } as never, { ifRevision }),
+    ];
+    expect(await Promise.all(mistakes.map(codeOf))).toEqual(mistakes.map(() => "invalidArgument"));
+    expect(await kv.delete("k", { ifRevision })).toMatchObject({ succeeded: true, deleted: 1 });
+    expect(await kv.delete("k", { ifRevision })).toMatchObject({ succeeded: false, deleted: 0 });
+  });
+
   it("a wrong condition or TTL, or a forgotten return, writes nothing", async ({ kv }) => {
     const { revision } = await kv.put("k", "1");
     const mistakes = [

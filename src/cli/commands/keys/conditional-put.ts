@@ -1,4 +1,5 @@
 import type { EtcdClient } from "../../../client/commands/etcd-client.ts";
+import { describeRevisionMismatch, txnIfRevision } from "../../../client/core/if-revision.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { keyToText } from "../../shared/keys.ts";
 
@@ -24,20 +25,14 @@ export async function putIfRevision(
   expected: Revision,
 ): Promise<ConditionalPutResult> {
   const { key } = put;
-  const { succeeded, header, responses } = await etcd.call("KV/Txn", {
-    compare: [{ key, target: "MOD", result: "EQUAL", mod_revision: expected }],
-    success: [{ request_put: put }],
-    failure: [{ request_range: { key, keys_only: true } }],
-  });
+  const { succeeded, header, responses } = await etcd.call(
+    "KV/Txn",
+    txnIfRevision(key, expected, { request_put: put }),
+  );
   if (succeeded) return { revision: Number(header.revision), conflict: null };
   const revision = Number(responses[0]?.response_range?.kvs[0]?.mod_revision ?? 0);
   return {
     revision,
-    conflict: `nothing was written: ${keyToText(key)} ${describeMismatch(revision, expected)}`,
+    conflict: `nothing was written: ${keyToText(key)} ${describeRevisionMismatch(revision, expected)}`,
   };
-}
-
-function describeMismatch(found: Revision, expected: Revision): string {
-  if (found === 0) return "does not exist";
-  return expected === 0 ? `exists, with revision ${found}` : `has revision ${found}, not ${expected}`;
 }

@@ -64,6 +64,19 @@ longTest("put --if-revision writes only at the revision that get and put show", 
   expect(await json("get", "cas", "--at", String(written["revision"]))).not.toHaveProperty("ttl");
 });
 
+longTest("delete --if-revision deletes only at the revision that get shows", async () => {
+  const { revision } = await json("put", "owned", "a");
+  await json("put", "other", "v");
+  for (const stale of ["0", "1"]) {
+    const { exitCode, output } = await runCommand(["delete", "owned", "--if-revision", stale, ...at()]);
+    expect([exitCode, output.stderr]).toEqual([1, expect.stringContaining(`revision ${revision}`)]);
+  }
+  const flags = ["--if-revision", String(revision)];
+  expect((await raftkv(["delete", "owned", "--prefix", ...flags, ...at()])).exitCode).toBe(2);
+  expect(await json("delete", "owned", ...flags)).toMatchObject({ exitCode: 0, deleted: 1 });
+  expect(await json("delete", "owned", ...flags)).toEqual({ exitCode: 1, deleted: 0, revision: null });
+});
+
 longTest("edit keeps the lease, and a final newline only if the value had one", async () => {
   for (const [before, after] of [
     ["old", "new"],
