@@ -13,15 +13,11 @@ import {
   type InterruptibleJob,
   type LongRunningService,
 } from "./cli/shared/result.ts";
-import { isHangupIgnored } from "./cli/shared/process/hangup.ts";
+import { isHangupIgnored } from "./cli/shared/process/inherited.ts";
+import { lacksJit } from "./cli/shared/process/libc.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
-import {
-  extendStartTimeout,
-  lacksJit,
-  notifyReady,
-  takeSystemdNotifierFromEnv,
-} from "./cli/shared/service-manager.ts";
+import { extendStartTimeout, notifyReady, takeSystemdNotifierFromEnv } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 import { followMemoryLimit } from "./base/process/memory-shares.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/needs-rebuild.ts";

@@ -25,6 +25,7 @@ import { inspectCommand } from "./commands/files/inspect.ts";
 import { listCommand } from "./commands/keys/list.ts";
 import { lockCommand } from "./commands/keys/lock/lock.ts";
 import { lockWatchdogCommand } from "./commands/keys/lock/watchdog.ts";
+import { lockWitnessCommand } from "./commands/keys/lock/witness.ts";
 import {
   memberAddCommand,
   memberListCommand,
@@ -188,6 +189,7 @@ const ALL_COMMANDS: readonly CliCommand[] = [
   backupTestRestoreCommand,
   chartSecretsCommand,
   lockWatchdogCommand,
+  lockWitnessCommand,
 ];
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError or the command's error. */

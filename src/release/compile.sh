@@ -25,6 +25,9 @@ if [ -e .git ] && commit=$(git rev-parse --short=7 HEAD 2>/dev/null); then
   [ -z "$(git status --porcelain)" ] || commit=$commit-dirty
 fi
 
-exec "$bun" build src/main.ts --compile --production $flags \
+"$bun" build src/main.ts --compile --production $flags \
   --no-compile-autoload-dotenv --no-compile-autoload-bunfig \
   --define BUILD_VERSION="\"$version\"" --define BUILD_COMMIT="\"$commit\"" --define BUILD_COMPILER="\"$compiler\"" "$@"
+
+while [ "$1" != --outfile ]; do shift; done
+"$bun" src/release/keep-file-limit.ts "$2"

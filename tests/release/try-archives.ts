@@ -45,7 +45,7 @@ for (const archive of archives) {
   equal(readFileSync(archive.replace(/\.tar\.gz$/, ".cdx.json"), "utf8"), sbom);
   let verdict = "UNTESTED: it does not run on the build machine";
   if (await starts([executable], directory.path)) {
-    printProgress("running a cluster, and killing a member");
+    printProgress("running a cluster, killing a member, and running a command under a lock");
     await tryCluster(executable, directory.path);
     await tryCertificates(executable, directory.path);
     tested += 1;

@@ -1,6 +1,6 @@
 /** Uses an installed raftkv as a new user would. Each function rejects if it does not work. */
 import { $ } from "bun";
-import { equal, ok } from "node:assert/strict";
+import { equal, match, ok } from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { join } from "node:path";
 import { memberBunTuning } from "../../src/base/config/runtime-settings.ts";
@@ -10,7 +10,7 @@ import { waitFor, withPauses } from "../harness/waiting.ts";
 
 const NATIVE = join(import.meta.dir, "../../dist/raftkv");
 
-/** Starts three servers, writes a key, restarts a server and reads the key. Then fetches the pages, and simulates a cluster. */
+/** Starts three servers, writes a key, restarts a server and reads the key. Then runs a command under a lock, fetches the pages, and simulates a cluster. */
 export async function tryCluster(executable: string, directory: string): Promise<void> {
   const port = await freePorts(4);
   await Bun.write(
@@ -29,6 +29,7 @@ export async function tryCluster(executable: string, directory: string): Promise
   process.kill(members[0].server.pid, "SIGKILL");
   await waitFor("the server starts again", () => raftkv("start-server", "0").text());
   equal(await raftkv("get", "key").text(), "value");
+  await tryLock(executable, address, directory);
   for (const path of ["/", "/playground", "/metrics"])
     equal((await fetch(`http://${address}${path}`)).status, 200);
   frontend.kill();
@@ -36,6 +37,16 @@ export async function tryCluster(executable: string, directory: string): Promise
   const banner = await frontend.stdout.text();
   ok(banner.includes(`\n  ${shellEscape(executable)} put greeting hello`), banner);
   await $`${executable} simulate --seed 1`.quiet();
+}
+
+/** Starting a child depends on the platform and on the compiler. The child must get a descriptor, and on Linux its limit. */
+async function tryLock(executable: string, address: string, directory: string): Promise<void> {
+  const caller = 'ulimit -Sn 200; exec "$@" 7>&1';
+  const job = 'echo "$RAFTKV_LOCK_KEY $(ulimit -Sn)" >&7; exit 9';
+  const lock = [executable, "lock", "job", "--address", address, "--", "sh", "-c", job];
+  const { exitCode, stdout, stderr } = await $`sh -c ${caller} sh ${lock}`.cwd(directory).nothrow().quiet();
+  equal(exitCode, 9, stderr.toString());
+  match(stdout.toString(), process.platform === "linux" ? /^job\/\w+ 200\n$/ : /^job\/\w+ \d+\n$/);
 }
 
 /** Creates a CA and a certificate. Their library needs a polyfill that changes a built-in object, which a compiler may forbid. */

@@ -1,7 +1,7 @@
 /** Reports startup progress to systemd (Type=notify). It calls the C library, because Bun has no Unix datagram sockets. */
-import { dlopen } from "bun:ffi";
 import { RaftKvError } from "../../base/errors.ts";
 import { onBlockingWorkProgress } from "../../base/long-work.ts";
+import { lacksJit, linuxLibc } from "./process/libc.ts";
 import { UsageError } from "./result.ts";
 
 /** Sends one notification to systemd, and returns whether the send succeeded. */
@@ -23,17 +23,6 @@ const EXTEND_SYSTEMD_TIMEOUT_EVERY_MS = 5000;
  * shortens a longer configured timeout.
  */
 const EXTEND_TIMEOUT_MESSAGE = "EXTEND_TIMEOUT_USEC=90000000";
-
-/** Returns whether this process is forbidden to create executable memory. If so, Bun can only interpret JavaScript. */
-export function lacksJit(): boolean {
-  if (process.platform !== "linux") return false;
-  try {
-    loadLibc();
-    return false;
-  } catch (error) {
-    return String(error).includes("JIT");
-  }
-}
 
 /**
  * Returns a function that sends messages to systemd's NOTIFY_SOCKET, or null if that variable is not set or the
@@ -95,21 +84,13 @@ export function unixDatagramSender(socket: string): SendSystemdNotification {
   return (text) => {
     if (path.length > MAX_SOCKET_PATH_BYTES)
       throw new RaftKvError("invalidArgument", "the path of the socket is too long");
-    const [libc, message] = [loadLibc(), Buffer.from(text)];
+    const [libc, message] = [linuxLibc(), Buffer.from(text)];
+    if (libc === null) throw new RaftKvError("io", "the C library cannot be loaded");
     const descriptor = libc.socket(AF_UNIX, SOCK_DGRAM, 0);
     const sent = libc.sendto(descriptor, message, message.length, MSG_DONTWAIT, address, address.length);
     libc.close(descriptor);
     return Number(sent) === message.length;
   };
-}
-
-function loadLibc() {
-  // musl's loader also accepts the name libc.so.6.
-  return dlopen("libc.so.6", {
-    socket: { args: ["i32", "i32", "i32"], returns: "i32" },
-    sendto: { args: ["i32", "ptr", "u64", "i32", "ptr", "u32"], returns: "i64" },
-    close: { args: ["i32"], returns: "i32" },
-  }).symbols;
 }
 
 async function notify(send: SendSystemdNotification, text: string): Promise<void> {

@@ -6,6 +6,7 @@ import { EtcdClient } from "../../../client/commands/etcd-client.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
+import { exactVariable, startShellCommand } from "../../shared/process/user-program.ts";
 import { successResult, UsageError, verdictResult } from "../../shared/result.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 import { putIfRevision } from "./conditional-put.ts";
@@ -108,12 +109,8 @@ function ignoreSignal(): void {}
 
 /** Runs the user's editor, and resolves to why its result must not be written, or to null. */
 async function runEditor(path: string): Promise<string | null> {
-  const editor = process.env["VISUAL"] || process.env["EDITOR"] || "vi";
   // As for git, the variable is a shell command, so it may have arguments and quotes.
-  const child = Bun.spawn(["/bin/sh", "-c", `${editor} "$@"`, "raftkv", path], {
-    stdio: ["inherit", "inherit", "inherit"],
-    env: process.env,
-  });
-  const exitCode = await child.exited;
-  return exitCode === 0 ? null : `the editor ${JSON.stringify(editor)} ended with code ${exitCode}`;
+  const editor = exactVariable("VISUAL") ?? exactVariable("EDITOR") ?? "vi";
+  const exitCode = await startShellCommand(editor, { args: [path], ownsKeyboard: true }).exited;
+  return exitCode === 0 ? null : `the editor ${JSON.stringify(String(editor))} ended with code ${exitCode}`;
 }

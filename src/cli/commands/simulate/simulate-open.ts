@@ -3,6 +3,7 @@ import { recordSimulation } from "../../../sim/playback/record-simulation.ts";
 import { RECORDING_URL_PATH } from "../../../sim/playback/recording.ts";
 import { runSingleSeed, type SingleRunOptions } from "../../../sim/campaign/single-run.ts";
 import { pageResponse } from "../../../web/pages.ts";
+import { startUserProgram } from "../../shared/process/user-program.ts";
 import type { LongRunningService } from "../../shared/result.ts";
 
 const PLAYBACK_PAGE_PATH = "/playground?simulation";
@@ -46,5 +47,5 @@ async function servePage({ url }: Request): Promise<Response> {
 function openBrowser(url: string): void {
   const program = process.env["BROWSER"] || (process.platform === "darwin" ? "open" : "xdg-open");
   if (Bun.which(program) === null) return;
-  Bun.spawn([program, url], { stdio: ["ignore", "ignore", "ignore"], detached: true }).unref();
+  startUserProgram([program, url], { stdio: ["ignore", "ignore", "ignore"], isDetached: true });
 }

@@ -9,93 +9,87 @@ import {
   type HeldLock,
 } from "../../../../client/sdk/locks.ts";
 import { defineClientCommand } from "../../../shared/client-command.ts";
-import { argument, option, type CliCommand } from "../../../shared/command.ts";
+import { argument, option } from "../../../shared/command.ts";
+import { exactTrailingArguments } from "../../../shared/process/user-program.ts";
 import { ProgressLine } from "../../../shared/progress-line.ts";
 import { silentResult, verdictResult } from "../../../shared/result.ts";
 import { ttlSecondsReader, utf8TextReader, waitMsReader } from "../../../shared/values.ts";
-import { inheritedDescriptors, isLockKeyGone, runUnderLock } from "./locked-command.ts";
+import { isLockKeyGone, runUnderLock } from "./locked-command.ts";
 import { Watchdog } from "./watchdog.ts";
 import { explainDenial } from "../../../../client/commands/denial.ts";
 import { toKeyAndRangeEnd } from "../../../shared/keys.ts";
 
 const SIGINT_EXIT_CODE = 130;
 
-/** The descriptors are listed before the command opens its connection. */
-export const lockCommand: CliCommand = {
-  ...defineLockCommand([]),
-  run: (args) => defineLockCommand(inheritedDescriptors()).run(args),
-};
-
-function defineLockCommand(descriptors: readonly number[]): CliCommand {
-  return defineClientCommand({
-    name: "lock",
-    summary: "Run a command while holding a lock that only one process can have",
-    details:
-      "Waits until the lock is free, runs the command, and releases the lock. The exit code is that of the command. It has " +
-      "the caller's terminal, process group and descriptors, and gets the signals that raftkv gets. If a signal ends it, " +
-      "the processes that it has started are ended before the lock is released.\n\n" +
-      "If the lock cannot be renewed for two thirds of --ttl, the command and its descendants get SIGTERM. They get SIGKILL " +
-      "when all of --ttl has passed, also after Ctrl-Z, and at once if raftkv is killed or the key of the lock is deleted.\n\n" +
-      "No lock can stop a paused machine from writing when it wakes. To guard a write, compare the create revision of the " +
-      "key in RAFTKV_LOCK_KEY with RAFTKV_LOCK_REV. ETCD_LOCK_KEY and ETCD_LOCK_REV have the same values.",
-    arguments: { name: argument(utf8TextReader, "The name of the lock") },
-    trailingArgsNameInHelp: "COMMAND",
-    options: {
-      ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
-      wait: option(
-        "TIME",
-        waitMsReader,
-        "If the lock is still held after this time, skip the command and exit with 1. 0 does not wait",
-      ),
-    },
-    defaultTimeoutSeconds: 5,
-    examples: [
-      "lock backup -- ./backup.sh --full",
-      "lock nightly --wait 0 -- ./report.sh",
-      "lock deploy --ttl 2m -- sh -c 'git pull && make install'",
-    ],
-    run: async ({ name, rest, ttl, wait, addresses, login, timeout, dialer }) => ({
-      kind: "job",
-      keepsExitCodeAfterSignal: true,
-      async run(signal) {
-        using frontend = new FrontendConnection(addresses, timeout, dialer);
-        await frontend.connect();
-        using watchdog = new Watchdog();
-        await watchdog.untilReady();
-        const connection = frontend.getFailoverConnection(login);
-        // `raftkv lock` should fail during an outage. But `waitToAcquireLock` keeps retrying if the error is a KvError
-        // "unavailable". It does not retry a RaftKvError, so convert the error to that class.
-        const newLease = (budget: TimeBudget): Promise<HeldLease> =>
-          HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
-            frontend.rethrowAsRaftKvError(error),
-          );
-        await using lock = await waitForLock({ connection, name, value: "", newLease }, wait, signal)
-          .catch((error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)))
-          .catch(rethrowUnknownOutcomeAsOutage)
-          .catch(async (error: unknown) => {
-            throw await explainDenial(error, frontend, toKeyAndRangeEnd(Buffer.from(`${name}/`), true));
-          });
-        if (lock === null && !signal.aborted) {
-          const why = `the lock ${JSON.stringify(name)} is held: the command was not run`;
-          return verdictResult(false, null, { ok: false, name, acquired: false }, why);
-        }
-        const { exitCode, endsBySigint } =
-          lock === null || signal.aborted
-            ? { exitCode: Number(signal.reason), endsBySigint: signal.reason === SIGINT_EXIT_CODE }
-            : await runUnderLock(lock, { words: rest, descriptors }, watchdog);
-        lock?.lease.abortIfRenewalOverdue();
-        if (lock === null || !lock.signal.aborted) {
-          return { ...silentResult(exitCode), endsBySigint };
-        }
-        // The command may have done any part of its work.
-        throw new RaftKvError(
-          "unknownOutcome",
-          `the lock ${JSON.stringify(name)} was lost: ${lockLossReason(lock)}`,
+export const lockCommand = defineClientCommand({
+  name: "lock",
+  summary: "Run a command while holding a lock that only one process can have",
+  details:
+    "Waits until the lock is free, runs the command, and releases the lock. The exit code is that of the command. It has " +
+    "the caller's terminal, process group, descriptors and limits, and gets the signals that raftkv gets. If a signal ends it, " +
+    "the processes that it has started are ended before the lock is released.\n\n" +
+    "If the lock cannot be renewed for two thirds of --ttl, the command and its descendants get SIGTERM. They get SIGKILL " +
+    "when all of --ttl has passed, also after Ctrl-Z, and at once if raftkv is killed or the key of the lock is deleted.\n\n" +
+    "No lock can stop a paused machine from writing when it wakes. To guard a write, compare the create revision of the " +
+    "key in RAFTKV_LOCK_KEY with RAFTKV_LOCK_REV. ETCD_LOCK_KEY and ETCD_LOCK_REV have the same values.",
+  arguments: { name: argument(utf8TextReader, "The name of the lock") },
+  trailingArgsNameInHelp: "COMMAND",
+  options: {
+    ttl: option("TIME", ttlSecondsReader, "How long the lock stays taken if this machine fails", "30s"),
+    wait: option(
+      "TIME",
+      waitMsReader,
+      "If the lock is still held after this time, skip the command and exit with 1. 0 does not wait",
+    ),
+  },
+  defaultTimeoutSeconds: 5,
+  examples: [
+    "lock backup -- ./backup.sh --full",
+    "lock nightly --wait 0 -- ./report.sh",
+    "lock deploy --ttl 2m -- sh -c 'git pull && make install'",
+  ],
+  run: async ({ name, rest, ttl, wait, addresses, login, timeout, dialer }) => ({
+    kind: "job",
+    keepsExitCodeAfterSignal: true,
+    async run(signal) {
+      const words = exactTrailingArguments(rest);
+      using frontend = new FrontendConnection(addresses, timeout, dialer);
+      await frontend.connect();
+      using watchdog = new Watchdog();
+      await watchdog.untilReady();
+      const connection = frontend.getFailoverConnection(login);
+      // `raftkv lock` should fail during an outage. But `waitToAcquireLock` keeps retrying if the error is a KvError
+      // "unavailable". It does not retry a RaftKvError, so convert the error to that class.
+      const newLease = (budget: TimeBudget): Promise<HeldLease> =>
+        HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
+          frontend.rethrowAsRaftKvError(error),
         );
-      },
-    }),
-  });
-}
+      await using lock = await waitForLock({ connection, name, value: "", newLease }, wait, signal)
+        .catch((error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)))
+        .catch(rethrowUnknownOutcomeAsOutage)
+        .catch(async (error: unknown) => {
+          throw await explainDenial(error, frontend, toKeyAndRangeEnd(Buffer.from(`${name}/`), true));
+        });
+      if (lock === null && !signal.aborted) {
+        const why = `the lock ${JSON.stringify(name)} is held: the command was not run`;
+        return verdictResult(false, null, { ok: false, name, acquired: false }, why);
+      }
+      const { exitCode, endsBySigint } =
+        lock === null || signal.aborted
+          ? { exitCode: Number(signal.reason), endsBySigint: signal.reason === SIGINT_EXIT_CODE }
+          : await runUnderLock(lock, words, watchdog);
+      lock?.lease.abortIfRenewalOverdue();
+      if (lock === null || !lock.signal.aborted) {
+        return { ...silentResult(exitCode), endsBySigint };
+      }
+      // The command may have done any part of its work.
+      throw new RaftKvError(
+        "unknownOutcome",
+        `the lock ${JSON.stringify(name)} was lost: ${lockLossReason(lock)}`,
+      );
+    },
+  }),
+});
 
 /**
  * Acquires the lock, or resolves to null if it is still held after `waitMs`. Aborting `signal` cancels the wait, but

@@ -1,10 +1,8 @@
 /** Runs the command of `raftkv lock` as the caller would have run it, for as long as the lock is held. */
-import { constants, fstatSync, readdirSync } from "node:fs";
-import { describeError, RaftKvError } from "../../../../base/errors.ts";
 import { subscribeToAbort } from "../../../../client/core/budget.ts";
 import { hasCode } from "../../../../client/core/errors.ts";
 import type { HeldLock } from "../../../../client/sdk/locks.ts";
-import { isHangupIgnored } from "../../../shared/process/hangup.ts";
+import { startUserProgram } from "../../../shared/process/user-program.ts";
 import { CommandProcesses } from "./command-processes.ts";
 import { adoptOrphans } from "./orphans.ts";
 import { SignalRelay } from "./signal-relay.ts";
@@ -14,34 +12,10 @@ import type { Watchdog } from "./watchdog.ts";
 const LEFTOVER_TIMEOUT_MS = 10_000;
 const LEFTOVER_POLL_MS = 50;
 
-export interface UserCommand {
-  readonly words: readonly string[];
-  /** The caller's open descriptors above stderr. */
-  readonly descriptors: readonly number[];
-}
-
 export interface CommandExit {
   readonly exitCode: number;
   /** Whether SIGINT has killed the command. */
   readonly endsBySigint: boolean;
-}
-
-/**
- * Returns the descriptors above stderr that this process has inherited. Bun marks them close-on-exec like its own, so
- * call this before any file or connection is opened. Until then, Bun has only event queues, which have no file type.
- */
-export function inheritedDescriptors(): readonly number[] {
-  const descriptors = readdirSync("/dev/fd").map(Number);
-  return descriptors.filter((descriptor) => descriptor > 2 && hasFileType(descriptor));
-}
-
-function hasFileType(descriptor: number): boolean {
-  try {
-    return (fstatSync(descriptor).mode & constants.S_IFMT) !== 0;
-  } catch {
-    // The descriptor that listed the directory is closed by now.
-    return false;
-  }
 }
 
 /** Returns whether the lock was lost because its key is gone, in which case another process may already hold it. */
@@ -52,7 +26,7 @@ export function isLockKeyGone({ signal }: HeldLock): boolean {
 /** Resolves to how the command has ended. If the lock is lost, the command and its descendants are killed. */
 export async function runUnderLock(
   lock: HeldLock,
-  command: UserCommand,
+  words: readonly (string | Buffer)[],
   watchdog: Watchdog,
 ): Promise<CommandExit> {
   if (lock.signal.aborted) return { exitCode: 1, endsBySigint: false };
@@ -67,7 +41,7 @@ export async function runUnderLock(
   reportWith(() => []);
   const listOrphans = adoptOrphans();
   using relay = new SignalRelay();
-  const child = spawn(command, { ...lockVariables(lock), [markerVariable]: "1" });
+  const child = startUserProgram(words, { variables: { ...lockVariables(lock), [markerVariable]: "1" } });
   relay.command = child;
   const listRoots = (): readonly number[] => [
     ...(child.exitCode === null && child.signalCode === null ? [child.pid] : []),
@@ -106,24 +80,4 @@ function lockVariables({ guard }: HeldLock): Readonly<Record<string, string>> {
     ETCD_LOCK_KEY: guard.key,
     ETCD_LOCK_REV: revision,
   };
-}
-
-function spawn(
-  { words, descriptors }: UserCommand,
-  variables: Readonly<Record<string, string>>,
-): Bun.Subprocess {
-  const others = Array.from({ length: Math.max(2, ...descriptors) - 2 }, (_, at) =>
-    descriptors.includes(at + 3) ? at + 3 : ("ignore" as const),
-  );
-  // Bun resets ignored signals in a child, so a shell must renew the effect of nohup. Unlike dash, bash passes on
-  // variables with any name.
-  const nohup = [Bun.which("bash") ?? "/bin/sh", "-c", 'trap "" HUP; exec "$@"', "raftkv"];
-  try {
-    return Bun.spawn([...(isHangupIgnored() ? nohup : []), ...words], {
-      stdio: ["inherit", "inherit", "inherit", ...others],
-      env: { ...process.env, ...variables },
-    });
-  } catch (error) {
-    throw new RaftKvError("io", describeError(error), { cause: error });
-  }
 }

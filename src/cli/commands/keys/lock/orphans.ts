@@ -1,22 +1,19 @@
 /** On Linux, makes this process the parent of each descendant whose own parent exits. The descendant then stays known. */
-import { dlopen } from "bun:ffi";
 import { existsSync, readFileSync } from "node:fs";
-import { lacksJit } from "../../../shared/service-manager.ts";
+import { linuxLibc } from "../../../shared/process/libc.ts";
 
 const PR_SET_CHILD_SUBREAPER = 36;
 const WNOHANG = 1;
 
-/** Returns the pids of the adopted processes that still run, and reaps the others. `spawned` are children that Bun waits for. */
+/** Returns the pids of the adopted processes that still run, and reaps the others. `spawned` are children that other code waits for. */
 export type ListOrphans = (spawned: readonly number[]) => readonly number[];
 
 /** Begins to adopt orphans. Without Linux or calls to C, there will be none. */
 export function adoptOrphans(): ListOrphans {
   const path = `/proc/self/task/${process.pid}/children`;
-  if (!existsSync(path) || lacksJit()) return () => [];
-  const { prctl, waitpid } = dlopen("libc.so.6", {
-    prctl: { args: ["i32", "u64", "u64", "u64", "u64"], returns: "i32" },
-    waitpid: { args: ["i32", "ptr", "i32"], returns: "i32" },
-  }).symbols;
+  const libc = linuxLibc();
+  if (libc === null || !existsSync(path)) return () => [];
+  const { prctl, waitpid } = libc;
   const listChildren = (): readonly number[] => readFileSync(path, "latin1").match(/\d+/g)?.map(Number) ?? [];
   // A shell that runs raftkv with `exec` passes its own children on.
   const earlier = new Set(listChildren());

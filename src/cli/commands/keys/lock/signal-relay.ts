@@ -2,48 +2,21 @@
  * Passes the signals of `raftkv lock` on to its command, each once. A signal to the whole process group, as from
  * Ctrl-C, has reached the command already, and many programs skip their cleanup at a second one.
  *
- * Bun does not tell who sent a signal. So a `cat` runs in the group as a witness: if the signal has killed it, the
- * signal went to the whole group.
+ * Bun does not tell who sent a signal. So a witness runs in the group: if the signal has killed it, the signal went to
+ * the whole group.
  */
-import { isHangupIgnored } from "../../../shared/process/hangup.ts";
+import { isHangupIgnored } from "../../../shared/process/inherited.ts";
+import type { Child } from "../../../shared/process/posix-spawn.ts";
 import { listProcesses } from "./process-table.ts";
+import { Witness, type FatalSignal } from "./witness.ts";
 
 const STOP_SIGNALS: readonly NodeJS.Signals[] = ["SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT"];
 const RELAYED_SIGNALS: readonly NodeJS.Signals[] = [...STOP_SIGNALS, "SIGUSR1", "SIGUSR2"];
 
-type FatalSignal = Bun.Subprocess["signalCode"];
-
-class Witness {
-  // Without the limit, SIGQUIT could leave a core file.
-  readonly #process = Bun.spawn(["/bin/sh", "-c", "ulimit -c 0; exec cat"], {
-    stdio: ["pipe", "pipe", "ignore"],
-    env: {},
-  });
-  readonly pid = this.#process.pid;
-  readonly #echoes = this.#process.stdout.getReader();
-
-  /** Resolves to the signal that has killed the witness, or to null. A process with a fatal signal pending cannot echo. */
-  async fatalSignal(): Promise<FatalSignal> {
-    if (await this.#stillEchoes().catch(() => false)) return null;
-    await this.#process.exited;
-    return this.#process.signalCode;
-  }
-
-  async #stillEchoes(): Promise<boolean> {
-    await this.#process.stdin.write("\n");
-    await this.#process.stdin.flush();
-    return !(await this.#echoes.read()).done;
-  }
-
-  end(): void {
-    this.#process.kill("SIGKILL");
-  }
-}
-
 /** Replaces this process's signal handlers until it is disposed. Create it in the turn that starts the command. */
 export class SignalRelay implements Disposable {
   /** The process that gets the signals. */
-  command: Bun.Subprocess | null = null;
+  command: Child | null = null;
   readonly #cleanup = new DisposableStack();
   #hasSeenStopSignal = false;
   #witness = new Witness();
