@@ -1,5 +1,6 @@
 /** How `raftkv lock` runs and ends its command. */
 import { expect } from "bun:test";
+import { hostname } from "node:os";
 import { listProcesses } from "../../../../src/cli/commands/keys/lock/process-table.ts";
 import { EtcdClient } from "../../../../src/client/commands/etcd-client.ts";
 import { Deployment } from "../../../harness/deployment.ts";
@@ -11,7 +12,7 @@ import { longTest } from "../../../long-test.ts";
 import { needs } from "../../../needs.ts";
 import { runCommand } from "../../command-answer.ts";
 import { isAlive } from "../../process-family.ts";
-import { raftkv } from "../../raftkv-process.ts";
+import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";
 
 /** Starts a child, an orphan, a child without variables and an orphan in its own group, and prints all pids. */
@@ -212,13 +213,73 @@ longTest(
     for (const wait of ["0", "1ms"]) expect(await run(wait)).toEqual(ran);
     const { job } = await startJob(lockArgs("cron"), "echo started; read");
     for (const wait of ["0", "200ms"]) {
-      const stderr = 'the lock "cron" is held: the command was not run\n';
+      const stderr = expect.stringContaining(
+        `the lock "cron" is held by "pid ${job.pid} on ${hostname()}": the command was not run\n`,
+      );
       expect(await run(wait)).toEqual({ exitCode: 1, stdout: "", stderr });
       expect(await queueLength("cron")).toBe(1);
     }
     const patient = run("1h");
     await waitFor("the second job waits", async () => (await queueLength("cron")) === 2);
     await job.stdin.end();
-    expect(await patient).toEqual(ran);
+    expect(await patient).toEqual({ ...ran, stderr: expect.stringMatching(/^(?:.*: waiting\n)?$/) });
   },
 );
+
+longTest("a waiting lock names the holder once, whose key has the usual name", async () => {
+  const { job, output } = await startJob(lockArgs("named"), "echo $RAFTKV_LOCK_KEY started; read");
+  const [key = ""] = output().split(" ");
+  const value = `pid ${job.pid} on ${hostname()}`;
+  expect([key, await cluster.get(key)]).toEqual([expect.stringMatching(/^named\/[\da-f]+$/), value]);
+  const skipped = await raftkv([...lockArgs("named", "--wait", "0", "--json"), "true"]);
+  expect(JSON.parse(skipped.stdout)).toEqual({
+    ok: false,
+    name: "named",
+    acquired: false,
+    holder: { key, value },
+  });
+
+  const waiter = spawnRaftkv([...lockArgs("named"), "echo", "ran"]);
+  let said = "";
+  const hasEnded = waiter.stderr.pipeTo(
+    new WritableStream({ write: (chunk) => void (said += Buffer.from(chunk)) }),
+  );
+  await waitFor("the waiter prints a line", () => said !== "");
+  await job.stdin.end();
+  await hasEnded;
+  expect([await waiter.stdout.text(), said]).toEqual([
+    "ran\n",
+    `the lock "named" is held by "${value}": waiting\n`,
+  ]);
+});
+
+longTest.each<[string, Buffer, (key: string) => string]>([
+  ["empty", Buffer.alloc(0), (key) => `the client with the key "${key}"`],
+  ["codes", Buffer.from("a\u001B[2J\n\u009B\u202Eb"), () => String.raw`"a\u001b[2J\n\u009b\u202eb"`],
+  ["binary", Buffer.of(0x61, 0xff, 0), () => '"a\uFFFD\\u0000"'],
+  ["long", Buffer.alloc(100_000, "x"), () => `"${"x".repeat(200)}"...`],
+])(
+  "the text of another client that holds the lock is shown in one safe line: %s",
+  async (name, value, shown) => {
+    using client = new EtcdClient(cluster.frontendAddress, 30_000);
+    const { ID: lease } = await client.call("Lease/LeaseGrant", { TTL: 600 });
+    const key = `${name}/${BigInt(lease ?? 0).toString(16)}`;
+    await client.call("KV/Put", { key: Buffer.from(key), value, lease });
+    expect(await raftkv([...lockArgs(name, "--wait", "0"), "echo", "ran"])).toEqual({
+      exitCode: 1,
+      stdout: "",
+      stderr: `the lock "${name}" is held by ${shown(key)}: the command was not run\n`,
+    });
+  },
+);
+
+longTest("--conflict-exit-code is the exit code only if the command is skipped", async () => {
+  const run = async (code: string): Promise<number> =>
+    (await raftkv([...lockArgs("code", "--wait", "0", "--conflict-exit-code", code), "sh", "-c", "exit 9"]))
+      .exitCode;
+  expect([await run("0"), await run("256"), await run("x")]).toEqual([9, 2, 2]);
+  const { job } = await startJob(lockArgs("code"), "echo started; read");
+  expect([await run("0"), await run("75")]).toEqual([0, 75]);
+  await job.stdin.end();
+  await job.exited;
+});

@@ -1,3 +1,4 @@
+import { integerReader } from "../../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../../base/errors.ts";
 import { FrontendConnection } from "../../../../client/commands/frontend-connection.ts";
 import { linkedAbortController, type TimeBudget } from "../../../../client/core/budget.ts";
@@ -12,8 +13,9 @@ import { defineClientCommand } from "../../../shared/client-command.ts";
 import { argument, option } from "../../../shared/command.ts";
 import { exactTrailingArguments } from "../../../shared/process/user-program.ts";
 import { ProgressLine } from "../../../shared/progress-line.ts";
-import { silentResult, verdictResult } from "../../../shared/result.ts";
+import { EXIT_CODE, silentResult, verdictResult } from "../../../shared/result.ts";
 import { ttlSecondsReader, utf8TextReader, waitMsReader } from "../../../shared/values.ts";
+import { announceWait, describeHeldLock, ownHolderText, readHolder } from "./holder.ts";
 import { isLockKeyGone, runUnderLock } from "./locked-command.ts";
 import { Watchdog } from "./watchdog.ts";
 import { explainDenial } from "../../../../client/commands/denial.ts";
@@ -28,6 +30,8 @@ export const lockCommand = defineClientCommand({
     "Waits until the lock is free, runs the command, and releases the lock. The exit code is that of the command. It has " +
     "the caller's terminal, process group, descriptors and limits, and gets the signals that raftkv gets. If a signal ends it, " +
     "the processes that it has started are ended before the lock is released.\n\n" +
+    "The key of the lock records the pid and the host of raftkv. While raftkv waits, and if it skips the command, it names " +
+    "the holder on stderr.\n\n" +
     "If the lock cannot be renewed for two thirds of --ttl, the command and its descendants get SIGTERM. They get SIGKILL " +
     "when all of --ttl has passed, also after Ctrl-Z, and at once if raftkv is killed or the key of the lock is deleted.\n\n" +
     "No lock can stop a paused machine from writing when it wakes. To guard a write, compare the create revision of the " +
@@ -39,16 +43,32 @@ export const lockCommand = defineClientCommand({
     wait: option(
       "TIME",
       waitMsReader,
-      "If the lock is still held after this time, skip the command and exit with 1. 0 does not wait",
+      "If the lock is still held after this time, skip the command. 0 does not wait",
+    ),
+    "conflict-exit-code": option(
+      "CODE",
+      integerReader(0, 255),
+      "The exit code if --wait skips the command",
+      String(EXIT_CODE.no),
     ),
   },
   defaultTimeoutSeconds: 5,
   examples: [
     "lock backup -- ./backup.sh --full",
-    "lock nightly --wait 0 -- ./report.sh",
+    "lock nightly --wait 0 --conflict-exit-code 0 -- ./report.sh",
     "lock deploy --ttl 2m -- sh -c 'git pull && make install'",
   ],
-  run: async ({ name, rest, ttl, wait, addresses, login, timeout, dialer }) => ({
+  run: async ({
+    name,
+    rest,
+    ttl,
+    wait,
+    "conflict-exit-code": conflictExitCode,
+    addresses,
+    login,
+    timeout,
+    dialer,
+  }) => ({
     kind: "job",
     keepsExitCodeAfterSignal: true,
     async run(signal) {
@@ -64,15 +84,18 @@ export const lockCommand = defineClientCommand({
         HeldLease.grant(connection, ttl, budget).catch((error: unknown) =>
           frontend.rethrowAsRaftKvError(error),
         );
-      await using lock = await waitForLock({ connection, name, value: "", newLease }, wait, signal)
+      const contender = { connection, name, value: ownHolderText(), newLease };
+      await using lock = await waitForLock(contender, wait, signal)
         .catch((error: unknown) => (signal.aborted ? null : frontend.rethrowAsRaftKvError(error)))
         .catch(rethrowUnknownOutcomeAsOutage)
         .catch(async (error: unknown) => {
           throw await explainDenial(error, frontend, toKeyAndRangeEnd(Buffer.from(`${name}/`), true));
         });
       if (lock === null && !signal.aborted) {
-        const why = `the lock ${JSON.stringify(name)} is held: the command was not run`;
-        return verdictResult(false, null, { ok: false, name, acquired: false }, why);
+        const holder = await readHolder(contender, signal);
+        const why = `${describeHeldLock(name, holder)}: the command was not run`;
+        const skipped = verdictResult(false, null, { ok: false, name, acquired: false, holder }, why);
+        return { ...skipped, exitCode: conflictExitCode };
       }
       const { exitCode, endsBySigint } =
         lock === null || signal.aborted
@@ -103,6 +126,7 @@ async function waitForLock(
   using line = new ProgressLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
   if (waitMs !== 0) {
+    using _ = announceWait(contender);
     const waiting = linkedAbortController(signal);
     const timer = waitMs === null ? undefined : setTimeout(() => waiting.abort(), waitMs);
     try {
