@@ -164,6 +164,7 @@ export interface MemberReport {
   readonly ownCalls: number;
   readonly followingCalls: number;
   readonly mayLead: boolean;
+  readonly forwardDelayMs: number;
 }
 
 export interface LinkReport {

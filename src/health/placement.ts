@@ -28,7 +28,7 @@ export function sicknessWarnings({ vitals }: ServerStatus): readonly Warning[] {
   if (narrowLinkBytesPerSecond !== undefined)
     warnings.push([
       "linkNarrow",
-      `has delayed writes as the leader within the last five minutes, because it reached a majority at only ${(narrowLinkBytesPerSecond / 125_000).toFixed(1)} Mbit/s. Check its network, and the load of the members.`,
+      `has delayed writes as the leader within the last five minutes, because its links carried only ${(narrowLinkBytesPerSecond / 125_000).toFixed(1)} Mbit/s. Check its network, and the load of the members.`,
     ]);
   return warnings;
 }

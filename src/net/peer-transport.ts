@@ -66,6 +66,8 @@ export interface PeerClients {
   readonly snapshotClient: RpcClient<"KeyValueStore">;
   /** When the peer last read part of a large request, as a `performance.now()` time, or null if it never has. */
   lastSendProgressAtMs: number | null;
+  /** How much the peer has read of all large requests. */
+  uploadedBytes: number;
   /** The pacer's last report of a slow link. */
   slowUpload: { readonly bytesPerSecond: number; readonly atMs: number } | null;
   /** Whether this member last called the peer as its leader, and not as its follower. */
@@ -255,7 +257,8 @@ export class PeerTransport implements Transport {
     const { address, roundTripMs } = peer.clientForControlMessages;
     if (this.#dialer.network.peers.getByAddress(address)?.isAnswering !== true) return null;
     const isRecent = performance.now() - (peer.slowUpload?.atMs ?? -Infinity) < SLOW_UPLOAD_IS_RECENT_MS;
-    return { roundTripMs, slowUploadBytesPerSecond: isRecent ? peer.slowUpload?.bytesPerSecond : undefined };
+    const slowUploadBytesPerSecond = isRecent ? peer.slowUpload?.bytesPerSecond : undefined;
+    return { roundTripMs, uploadedBytes: peer.uploadedBytes, slowUploadBytesPerSecond };
   }
 
   msSinceUploadProgress(to: MemberId): number | null {
@@ -322,7 +325,10 @@ export class PeerTransport implements Transport {
       new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), { pace });
     const pace: UploadProgressListener = {
       maxFirstFlightBytes: () => this.#maxFirstFlightBytes(peer),
-      onProgress: () => (peer.lastSendProgressAtMs = performance.now()),
+      onProgress: (bytes) => {
+        peer.lastSendProgressAtMs = performance.now();
+        peer.uploadedBytes += bytes;
+      },
       onSlowLink: (bytesPerSecond) => {
         peer.slowUpload = { bytesPerSecond, atMs: performance.now() };
         this.#observer?.onSlowLink(id, bytesPerSecond);
@@ -333,6 +339,7 @@ export class PeerTransport implements Transport {
       clientForLogEntries: newClient(pace),
       snapshotClient: newClient(pace),
       lastSendProgressAtMs: null,
+      uploadedBytes: 0,
       slowUpload: null,
       isCalledAsLeader: false,
     };

@@ -13,6 +13,8 @@ export type DisconnectReason = "closed" | "refused" | "failed";
 
 export interface LinkState {
   readonly roundTripMs: number;
+  /** The sum of all large requests so far. */
+  readonly uploadedBytes: number;
   /** The speed of the recent uploads, if they were slow. */
   readonly slowUploadBytesPerSecond: number | undefined;
 }

@@ -31,7 +31,7 @@ export function isSameRanking(one: Ranking, other: Ranking): boolean {
 /** What a leader adds to one heartbeat a second. */
 export interface RankingNotice {
   readonly ranks: Ranking;
-  /** The leader's uploads are too slow, so the voters should measure those among themselves. */
+  /** Uploads from or to the leader are too slow, so the voters should measure those among themselves. */
   readonly asksForProbes: boolean;
   /** If above 0, the leader is about to move the leadership, and no member may move it again for this long. */
   readonly restMs: number;
@@ -56,4 +56,6 @@ export interface MemberReport {
   readonly ownCalls: number;
   readonly followingCalls: number;
   readonly mayLead: boolean;
+  /** How long the latest writes that the member forwarded have waited for the leader's reply. */
+  readonly forwardDelayMs: number;
 }

@@ -36,6 +36,7 @@ export interface WriteCaller {
 export interface PendingWrite extends Proposal {
   readonly retryIds: RetryIds;
   readonly writer: WriteCaller;
+  readonly receivedAtMs: number;
   readonly settle: (outcome: WriteOutcome) => void;
   /** The number of attempts that may have taken effect: those sent and not refused. */
   possiblyAppliedAttempts: number;

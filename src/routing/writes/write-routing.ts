@@ -120,7 +120,7 @@ export class WriteRouting {
 
   /** Resolves when this member has applied the command. At the latest, resolves when the writer's deadline passes. */
   write(command: Command, writer: WriteCaller): Promise<WriteOutcome> {
-    const { node, limits } = this.#dependencies;
+    const { node, limits, clock } = this.#dependencies;
     if (this.#isStopped) return Promise.resolve({ kind: "stopping" });
     const { count, bytes: waitingBytes } = this.#pendingWrites;
     if (
@@ -137,6 +137,7 @@ export class WriteRouting {
       changesAuth,
       retryIds: ids,
       writer,
+      receivedAtMs: clock.nowMs(),
       settle,
       possiblyAppliedAttempts: 0,
       lastRefusal: null,
@@ -184,6 +185,7 @@ export class WriteRouting {
     );
     link.forward(leaderId, { commands, checkedIndex: node.appliedIndex, from }, (reply) => {
       ended(typeof reply !== "string");
+      node.placement.ownReport.recordForward((batch[0] as PendingWrite).receivedAtMs);
       if (typeof reply !== "string" && reply.committedPosition !== null)
         node.followerLag.recordReport(leaderId, reply.committedPosition.index);
       this.#handleReply(batch, reply);

@@ -4,7 +4,7 @@ import type { ClusterSite } from "../lifecycle/site.ts";
 
 export type Sickness = "slowLinks" | "pausing";
 
-const SLOW_ROUND_TRIP_MS = 200;
+const SLOW_ROUND_TRIPS_MS = [80, 200] as const;
 /** With the timeouts of `raftkv etcd`, the followers elect no other leader in this time. */
 const PAUSE_MS = 250;
 
@@ -14,13 +14,14 @@ export function makeSick(site: ClusterSite, machines: readonly SimMachine[], sic
   site.traceOperatorAction(`${sickness} at ${machines.map(({ host }) => host).join(", ")}`);
   if (sickness === "slowLinks") {
     const before = network.distanceUs;
+    const roundTripMs = site.environment.random.pick(SLOW_ROUND_TRIPS_MS);
     const isMember = (host: string): boolean => site.machines.some((machine) => machine.host === host);
     const isSlow = (from: string, to: string): boolean =>
       from !== to &&
       isMember(from) &&
       isMember(to) &&
       machines.some(({ host }) => host === from || host === to);
-    network.distanceUs = (from, to) => (isSlow(from, to) ? 500 * SLOW_ROUND_TRIP_MS : before(from, to));
+    network.distanceUs = (from, to) => (isSlow(from, to) ? 500 * roundTripMs : before(from, to));
     return () => void (network.distanceUs = before);
   }
   const healing = new AbortController();

@@ -69,6 +69,8 @@ export class NodeCluster {
   replyLatencyMs: (from: MemberId, to: MemberId, request: PeerRequest) => number = () => this.latencyMs;
   /** What every transport reports about its transfers. */
   sinceProgressMs: number | null = null;
+  /** What a member has uploaded to each other one so far. */
+  uploadedBytes = (_from: MemberId): number => 0;
   #starts = 0;
   readonly #isolated = new Set<MemberId>();
   readonly #processes = new Map<MemberId, { isDead: boolean }>();
@@ -236,7 +238,11 @@ export class NodeCluster {
       linkTo: (to) =>
         to === from || !reaches(to)
           ? null
-          : { roundTripMs: this.distanceMs(from, to), slowUploadBytesPerSecond: this.slowUploads(from, to) },
+          : {
+              roundTripMs: this.distanceMs(from, to),
+              uploadedBytes: this.uploadedBytes(from),
+              slowUploadBytesPerSecond: this.slowUploads(from, to),
+            },
       roundTripMs: (to) => (to === from ? 0 : this.distanceMs(from, to)),
       setPeers: (latest) => {
         peers = latest;

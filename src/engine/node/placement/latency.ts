@@ -16,6 +16,8 @@ const TIER_MARGIN_MS = 10;
 const TURNS_PER_PING = 2;
 /** So many calls are assumed to come from everywhere, so that a few real ones do not decide alone. */
 const ASSUMED_CALLS = 10;
+/** A leader that answers this late makes the uploads to it look slow, and would do so wherever it is. */
+const BUSY_LEADER_LATE_MS = 20;
 
 export interface ClusterView {
   readonly leaderId: MemberId;
@@ -64,9 +66,31 @@ export function rankVoters(view: ClusterView): Ranking {
   return tier < 1 ? NO_RANKING : ranks.toSorted((a, b) => a.id - b.id);
 }
 
-/** Returns the speed at which the leader reaches a majority, or Infinity if that is not known to be slow. */
-export function leaderUploadRate(view: ClusterView): number {
-  return rateToMajority(view, view.leaderId, Infinity);
+/** Slow uploads for which writes wait: the leader's to a majority, or a follower's to the leader. */
+export interface Bottleneck {
+  readonly from: MemberId;
+  readonly bytesPerSecond: number;
+  readonly delayMs: number;
+}
+
+/** Returns the slow uploads that delay writes most, or null if none are known to be slow. */
+export function findBottleneck(view: ClusterView): Bottleneck | null {
+  const { leaderId, reports, commitDelayMs } = view;
+  const own = {
+    from: leaderId,
+    bytesPerSecond: rateToMajority(view, leaderId, Infinity),
+    delayMs: commitDelayMs,
+  };
+  const forwards = [...reports].map(([from, { forwardDelayMs }]) => ({
+    from,
+    bytesPerSecond: linkOf(view, from, leaderId)?.bytesPerSecond ?? Infinity,
+    delayMs: forwardDelayMs,
+  }));
+  const isLeaderBusy = (reports.get(leaderId)?.lateMs ?? 0) >= BUSY_LEADER_LATE_MS;
+  const slow = [own, ...(isLeaderBusy ? [] : forwards)].filter(
+    ({ bytesPerSecond }) => bytesPerSecond < Infinity,
+  );
+  return slow.toSorted((a, b) => b.delayMs - a.delayMs)[0] ?? null;
 }
 
 function latencyFor(view: ClusterView, candidate: MemberId, shares: ReadonlyMap<MemberId, number>): Latency {
@@ -125,12 +149,18 @@ function distanceMs(view: ClusterView, a: MemberId, b: MemberId): number {
   return Math.max(0, measuredMs - TURNS_PER_PING * lateMs);
 }
 
-/** A link that nobody has measured is taken to be as slow as the leader's, so that equally narrow links move nothing. */
+/** A link that nobody has measured is taken to be as slow as the bottleneck, so that equally narrow links move nothing. */
 function uploadDelayMs(view: ClusterView, candidate: MemberId): number {
-  const leaderRate = leaderUploadRate(view);
-  if (leaderRate === Infinity) return 0;
-  const rate = candidate === view.leaderId ? leaderRate : rateToMajority(view, candidate, leaderRate);
-  return (view.commitDelayMs * leaderRate) / Math.max(1, rate);
+  const bottleneck = findBottleneck(view);
+  if (bottleneck === null) return 0;
+  const { from, bytesPerSecond, delayMs } = bottleneck;
+  if (candidate === view.leaderId) return delayMs;
+  const isForwarded = from !== view.leaderId && from !== candidate;
+  const forwardRate = isForwarded
+    ? (linkOf(view, from, candidate)?.bytesPerSecond ?? bytesPerSecond)
+    : Infinity;
+  const rate = Math.min(forwardRate, rateToMajority(view, candidate, bytesPerSecond));
+  return (delayMs * bytesPerSecond) / Math.max(1, rate);
 }
 
 function rateToMajority(view: ClusterView, from: MemberId, unmeasuredRate: number): number {

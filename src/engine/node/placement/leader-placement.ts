@@ -15,9 +15,9 @@ import { NO_RANKING, type MemberReport, type RankingNotice } from "../../raft/ra
 import type { RaftStatus } from "../../raft/status.ts";
 import type { NodeContext } from "../node-parts.ts";
 import {
+  findBottleneck,
   latencyApartFromClients,
   latencyWithLeader,
-  leaderUploadRate,
   rankVoters,
   totalMs,
   type ClusterView,
@@ -39,8 +39,8 @@ const MIN_REST_MS = 60_000;
 const MAX_REST_MS = 24 * 3_600_000;
 /** A move has not helped if the next one is due within this multiple of its rest. The rest then grows by as much. */
 const REST_GROWTH_FACTOR = 4;
-/** Slow uploads are worth a probe, and a warning, from this delay of commits on. */
-const NOTABLE_COMMIT_DELAY_MS = 500;
+/** Slow uploads are worth a probe, and a warning, from this delay of writes on. */
+const NOTABLE_WRITE_DELAY_MS = 500;
 /** A narrow link or a CPU limit may show only while the member leads, so it is reported for a while afterwards. */
 const REPORT_SICKNESS_FOR_MS = 5 * 60_000;
 
@@ -76,7 +76,7 @@ export class LeaderPlacement {
     this.ownReport = new OwnReport(node);
   }
 
-  /** The speed of this member's uploads to a majority, if it has recently delayed commits. Otherwise null. */
+  /** The speed of this member's links, if they have recently delayed writes while it led. Otherwise null. */
   get narrowLinkBytesPerSecond(): number | null {
     const { bytesPerSecond, atMs } = this.#narrowLink;
     return this.#node.clock.nowMs() - atMs < REPORT_SICKNESS_FOR_MS ? bytesPerSecond : null;
@@ -141,10 +141,12 @@ export class LeaderPlacement {
     const view = this.#viewOf(leadership, status, nowMs);
     const ranks = rankVoters(view);
     raft.setRanking(ranks);
-    const bytesPerSecond = leaderUploadRate(view);
-    const asksForProbes = bytesPerSecond < Infinity && view.commitDelayMs >= NOTABLE_COMMIT_DELAY_MS;
-    if (asksForProbes) this.#narrowLink = { bytesPerSecond, atMs: nowMs };
     const to = this.#muchBetterSuccessor(leadership, view, status);
+    const bottleneck = findBottleneck(view);
+    const asksForProbes = bottleneck !== null && bottleneck.delayMs >= NOTABLE_WRITE_DELAY_MS;
+    // A follower's slow uploads are this member's fault only if another leader would do better.
+    if (asksForProbes && (bottleneck.from === status.id || to !== null))
+      this.#narrowLink = { bytesPerSecond: bottleneck.bytesPerSecond, atMs: nowMs };
     leadership.outrankedSinceMs = to === null ? Infinity : Math.min(leadership.outrankedSinceMs, nowMs);
     const hasAnnounced = leadership.notice.restMs > 0;
     const { beganAtMs, ms: lastRestMs } = this.#lastRest;

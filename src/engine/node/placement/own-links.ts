@@ -2,10 +2,15 @@
 import type { MemberId } from "../../raft/entry.ts";
 import type { LinkReport } from "../../raft/ranking.ts";
 import type { NodeContext } from "../node-parts.ts";
+import type { LinkState } from "../transport.ts";
 
-/** An upload delays the PINGs on its link by up to this much, and does so at any leader. */
+/** Uploads that fill a link delay its PINGs by up to this much, and do so at any leader. */
 const MAX_DELAY_BY_UPLOADS_MS = 100;
-/** How long after an upload the transport's round trip may still include that delay. */
+/** Less than this (5 Mbit/s) to all members together fills no link, except one that the transport reports as slow. */
+const LINK_MAY_BE_FULL_FROM_BYTES_PER_MS = 625;
+/** A slow link is reported only after some seconds, so the round trip at rest is the shortest of this many reports. */
+const KEPT_ROUND_TRIPS_AT_REST = 8;
+/** How long after such uploads the transport's round trip may still include that delay. */
 const UPLOAD_SPOILS_ROUND_TRIP_FOR_MS = 8000;
 
 const PROBE_BYTES = 256 * 1024;
@@ -22,23 +27,32 @@ interface Probe {
 
 export class OwnLinks {
   readonly #node: Pick<NodeContext, "raft" | "transport" | "clock">;
-  readonly #roundTripAtRestByPeer = new Map<MemberId, number>();
+  readonly #roundTripsAtRestByPeer = new Map<MemberId, readonly number[]>();
   readonly #probeByPeer = new Map<MemberId, Probe>();
+  #uploaded = { bytes: 0, atMs: -Infinity };
+  #linkWasFullAtMs = -Infinity;
 
   constructor(node: Pick<NodeContext, "raft" | "transport" | "clock">) {
     this.#node = node;
   }
 
-  /** A leader reports the speed of its slow uploads, and any other member what its probes have measured. */
+  /** The speed of a link to or from the leader is that of its slow uploads. That of any other link is probed. */
   report(): readonly LinkReport[] {
     const { raft, transport } = this.#node;
-    const { configuration, role } = raft.status();
-    return configuration.flatMap(({ id }) => {
+    const { configuration, role, leaderId } = raft.status();
+    const links = configuration.flatMap(({ id }) => {
       const link = transport.linkTo?.(id) ?? null;
-      if (link === null) return [];
-      const rate = role === "leader" ? link.slowUploadBytesPerSecond : this.#validProbe(id)?.bytesPerSecond;
-      return { id, roundTripMs: this.#withoutUploadDelay(id, link.roundTripMs), bytesPerSecond: rate };
+      return link === null ? [] : { id, link };
     });
+    this.#observeUploads(links.map(({ link }) => link));
+    return links.map(({ id, link: { roundTripMs, slowUploadBytesPerSecond } }) => ({
+      id,
+      roundTripMs: Math.round(this.#withoutUploadDelay(id, roundTripMs)),
+      bytesPerSecond:
+        role === "leader" || id === leaderId
+          ? slowUploadBytesPerSecond
+          : this.#validProbe(id)?.bytesPerSecond,
+    }));
   }
 
   /** Measures the links to the voters other than the leader, unless that has been done recently. */
@@ -71,13 +85,24 @@ export class OwnLinks {
     });
   }
 
+  /** All links count together, because they may share this machine's uplink. */
+  #observeUploads(links: readonly LinkState[]): void {
+    const atMs = this.#node.clock.nowMs();
+    const bytes = links.reduce((sum, link) => sum + link.uploadedBytes, 0);
+    const bytesPerMs = (bytes - this.#uploaded.bytes) / Math.max(1000, atMs - this.#uploaded.atMs);
+    this.#uploaded = { bytes, atMs };
+    const isSlow = links.some((link) => link.slowUploadBytesPerSecond !== undefined);
+    if (isSlow || bytesPerMs >= LINK_MAY_BE_FULL_FROM_BYTES_PER_MS) this.#linkWasFullAtMs = atMs;
+  }
+
   #withoutUploadDelay(id: MemberId, measuredMs: number): number {
-    const sinceUploadMs = this.#node.transport.msSinceUploadProgress?.(id) ?? Infinity;
-    const isAtRest = sinceUploadMs > UPLOAD_SPOILS_ROUND_TRIP_FOR_MS;
-    const atRestMs = isAtRest
-      ? measuredMs
-      : Math.min(measuredMs, this.#roundTripAtRestByPeer.get(id) ?? Infinity);
-    this.#roundTripAtRestByPeer.set(id, atRestMs);
-    return Math.round(Math.max(atRestMs, measuredMs - MAX_DELAY_BY_UPLOADS_MS));
+    const atRestMs = this.#roundTripsAtRestByPeer.get(id) ?? [];
+    if (
+      this.#node.clock.nowMs() - this.#linkWasFullAtMs <= UPLOAD_SPOILS_ROUND_TRIP_FOR_MS &&
+      atRestMs.length > 0
+    )
+      return Math.max(Math.min(measuredMs, ...atRestMs), measuredMs - MAX_DELAY_BY_UPLOADS_MS);
+    this.#roundTripsAtRestByPeer.set(id, [...atRestMs, measuredMs].slice(-KEPT_ROUND_TRIPS_AT_REST));
+    return measuredMs;
   }
 }

@@ -8,6 +8,8 @@ import { OwnLinks } from "./own-links.ts";
 const CALL_HALF_LIFE_MS = 15_000;
 /** A fault for which a member has given up the leadership cannot be seen while it follows. So it is assumed to last. */
 const FAULT_IS_ASSUMED_FOR_MS = 10 * 60_000;
+/** On a narrow link, seconds can lie between the replies to forwarded writes. */
+const FORWARD_DELAY_IS_RECENT_MS = 5000;
 
 export class OwnReport {
   readonly loopDelay: LoopDelay;
@@ -16,6 +18,7 @@ export class OwnReport {
   readonly #calls = { own: 0, following: 0 };
   #callsAgedAtMs = 0;
   #unfitUntilMs = -Infinity;
+  readonly #lastForward = { delayMs: 0, atMs: -Infinity };
 
   constructor(node: NodeContext) {
     this.#node = node;
@@ -27,6 +30,12 @@ export class OwnReport {
   countCall(followsLeader: boolean): void {
     if (followsLeader) this.#calls.following += 1;
     else this.#calls.own += 1;
+  }
+
+  /** Records the end of a message with forwarded writes, of which the first had arrived here at `receivedAtMs`. */
+  recordForward(receivedAtMs: number): void {
+    this.#lastForward.atMs = this.#node.clock.nowMs();
+    this.#lastForward.delayMs = this.#lastForward.atMs - receivedAtMs;
   }
 
   /** Records that this member has given up the leadership because of a fault. */
@@ -44,6 +53,7 @@ export class OwnReport {
     const { abstains, diskFull, diskStalled } = raft.status();
     const isUnfit =
       abstains || diskFull || diskStalled || diskSpace.isLowOnSpace || nowMs < this.#unfitUntilMs;
+    const hasForwarded = nowMs - this.#lastForward.atMs < FORWARD_DELAY_IS_RECENT_MS;
     return {
       links: this.links.report(),
       lateMs: this.loopDelay.lateMs,
@@ -51,6 +61,7 @@ export class OwnReport {
       ownCalls: Math.round(this.#calls.own),
       followingCalls: Math.round(this.#calls.following),
       mayLead: !isUnfit,
+      forwardDelayMs: hasForwarded ? Math.round(this.#lastForward.delayMs) : 0,
     };
   }
 }

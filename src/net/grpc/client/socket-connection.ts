@@ -116,9 +116,9 @@ export class SocketConnection implements ClientConnection {
     });
     outbox.enablePacing({
       ...listener,
-      onProgress: () => {
+      onProgress: (bytes) => {
         keepWarm.recordProgress(outbox.pacer?.roundTripMs ?? 0);
-        listener.onProgress?.();
+        listener.onProgress?.(bytes);
       },
     });
   }

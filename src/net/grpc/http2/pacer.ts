@@ -96,8 +96,8 @@ const MIN_THROUGHPUT_SAMPLE_DURATION_MS = 2000;
 
 /** Receives reports about the progress and the speed of a client's uploads, from all its connections. */
 export interface UploadProgressListener {
-  /** Called when the peer has read more of a large message. */
-  onProgress?(): void;
+  /** Called when the peer has read `bytes` more of a large message. */
+  onProgress?(bytes: number): void;
   /** Returns how many bytes may be sent after a pause before the link has confirmed any. The default is no further limit. */
   maxFirstFlightBytes?(): number;
   /** Called periodically with the measured throughput, as long as the link is slow. */
@@ -364,7 +364,8 @@ export class UploadPacer {
     this.#pacedBytesSentAtLastPing = pacedBytesSent;
     this.#link.ping(() => {
       this.#lastAckAtMs = this.#nowMs();
-      if (pacedBytesSent > this.#pacedBytesAcked) this.#progressListener.onProgress?.();
+      if (pacedBytesSent > this.#pacedBytesAcked)
+        this.#progressListener.onProgress?.(pacedBytesSent - this.#pacedBytesAcked);
       this.#pacedBytesAcked = pacedBytesSent;
       if (this.#lastAckAtMs - this.#firstAckOfGroup.atMs > ACK_GROUP_MS)
         this.#firstAckOfGroup = { atMs: this.#lastAckAtMs, pacedBytesAcked: pacedBytesSent };

@@ -26,6 +26,7 @@ function viewOf({ trips = [2, 2, 2], rates = [], reports = {}, commitDelayMs = 0
     ownCalls: 0,
     followingCalls: 0,
     mayLead: true,
+    forwardDelayMs: 0,
     ...reports[from],
   });
   const reporting = voters.filter((id) => reports[id] !== null);
@@ -33,6 +34,7 @@ function viewOf({ trips = [2, 2, 2], rates = [], reports = {}, commitDelayMs = 0
 }
 
 const MANY = { ownCalls: 1e6 };
+const LATE_FORWARDS = { forwardDelayMs: 5000 };
 
 test.each<[string, Situation, number[]]>([
   ["equal members", {}, [3, 3, 3]],
@@ -49,6 +51,21 @@ test.each<[string, Situation, number[]]>([
   ["a narrow link", { rates: [1e5, 1e5, 1e8], commitDelayMs: 5000 }, [5003, 8, 8]],
   ["equally narrow links", { rates: [1e5, 1e5, 1e5], commitDelayMs: 5000 }, [5003, 5003, 5003]],
   ["a narrow link, and others unmeasured", { rates: [1e5, 1e5], commitDelayMs: 5000 }, [5003, 5003, 5003]],
+  [
+    "a narrow link to the leader",
+    { rates: [1e5, undefined, 1e8], reports: { 1: LATE_FORWARDS } },
+    [5003, 8, 8],
+  ],
+  [
+    "a narrow follower with clients",
+    { rates: [1e5, undefined, 1e5], reports: { 1: LATE_FORWARDS } },
+    [5003, 5003, 5003],
+  ],
+  [
+    "a busy leader that reads slowly",
+    { rates: [1e5, undefined, 1e8], reports: { 0: { lateMs: 50 }, 1: LATE_FORWARDS } },
+    [0, 1, 1],
+  ],
   ["one narrow link", { rates: [1e5], commitDelayMs: 5000 }, [3, 3, 3]],
   ["followers that do not reach each other", { trips: [80, 80, null] }, [133, Infinity, Infinity]],
   [

@@ -47,6 +47,20 @@ longTest(
   },
 );
 
+for (const [uploads, bytesPerMs, expectedTerm] of [
+  ["a few uploads", 100, 2],
+  ["uploads that may fill them", 1000, 1],
+] as const)
+  longTest(`E19: a leader whose links gain 80 ms during ${uploads}`, async () => {
+    const { cluster, clock, moveAway, terms } = await start();
+    cluster.sinceProgressMs = 0;
+    cluster.uploadedBytes = (from) => (from === 0 ? bytesPerMs * clock.nowMs() : 0);
+    await clock.advance(3000);
+    moveAway(0, 80);
+    await clock.advance(20_000);
+    expect(terms()).toBe(expectedTerm);
+  });
+
 longTest("E19: a requested leader stays until it has become much worse", async () => {
   const { cluster, clock, moveAway, leader } = await start();
   moveAway(2, 80);
