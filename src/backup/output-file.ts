@@ -6,18 +6,19 @@ import { TempFileWriter } from "../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 
 /**
- * Replaces the file at `path` atomically and durably. The chunks are first written to FILE.<random>.tmp, which is
+ * Replaces the file at `path` atomically and durably. The chunks are first written to `draftPath`, which is
  * removed on failure. `beforeReplacing` is called with the final size just before the rename. Errors from `chunks` and
  * the file system propagate.
  */
 export async function writeOutputFile(
   fs: FileSystem,
   path: string,
-  chunks: AsyncIterable<Uint8Array | string>,
+  chunks: AsyncIterable<Uint8Array | string> | Iterable<Uint8Array>,
   beforeReplacing?: (bytes: number) => Promise<void>,
+  draftPath: string = `${path}.${randomUUID().slice(0, 8)}.tmp`,
 ): Promise<void> {
   await requireRegularFileOrAbsent(path);
-  const draft = await TempFileWriter.create(fs, `${path}.${randomUUID().slice(0, 8)}.tmp`);
+  const draft = await TempFileWriter.create(fs, draftPath);
   try {
     for await (const chunk of chunks) await draft.append(chunk);
     const { size } = draft;

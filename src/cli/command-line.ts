@@ -80,6 +80,7 @@ import {
   userRevokeCommand,
 } from "./commands/users/user.ts";
 import { limitListCommand, limitRemoveCommand, limitSetCommand } from "./commands/limits/limit.ts";
+import { renderCommand } from "./commands/keys/render/render.ts";
 import { versionCommand } from "./commands/version.ts";
 import { watchCommand } from "./commands/keys/watch.ts";
 import { backupForgetCommand } from "./commands/backup/backup-forget.ts";
@@ -108,6 +109,7 @@ export const COMMAND_GROUPS: CommandGroups = {
     lockCommand,
     importCommand,
     exportCommand,
+    renderCommand,
   ],
   Cluster: [
     statusCommand,

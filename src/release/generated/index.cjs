@@ -2992,6 +2992,7 @@ class LiveMirror {
   #revisionWaiters = new Set;
   #cache;
   #revision = 0;
+  #listedRevision = 0;
   #revisionInCurrentCluster = 0;
   #lastRevisionByConnection = new WeakMap;
   #error;
@@ -3038,6 +3039,9 @@ class LiveMirror {
   }
   get revision() {
     return this.#revision;
+  }
+  get listedRevision() {
+    return this.#listedRevision;
   }
   get error() {
     return this.#error;
@@ -3218,6 +3222,8 @@ class LiveMirror {
     const applied = replica.applyStagedChanges();
     const isReload = replica !== this.#cache;
     const changes = isReload && this.#listeners.size > 0 ? this.#cache.differencesTo(replica) : applied;
+    if (isReload)
+      this.#listedRevision = revision;
     this.#cache = replica;
     this.#revisionInCurrentCluster = revision;
     this.#revision = revision;

@@ -48,7 +48,7 @@ export const LONG_TESTS: readonly Part[] = [
     name: "tests/main",
     minutes: 15,
     command: `${RUN_LONG_TESTS} --path-ignore-patterns '**/web/**'`,
-    tools: [...NETWORKS, "go", "grpcurl", "helm", "openssl", "prometheus", "promtool", "strace"],
+    tools: [...NETWORKS, "go", "grpcurl", "helm", "nginx", "openssl", "prometheus", "promtool", "strace"],
   },
   {
     name: "tests/browser",

@@ -87,6 +87,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
   readonly #revisionWaiters = new Set<() => void>();
   #cache: MirrorEntries<Value>;
   #revision = 0;
+  #listedRevision = 0;
   /**
    * Normally equal to `#revision`. When the cluster is restored or replaced, its old revisions no longer apply, so this
    * field is 0 until the mirror has loaded the keys again.
@@ -126,7 +127,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     connection: FailoverConnection,
     options: MirrorOptions,
     codec: Codec<Value, never>,
-  ): Promise<Mirror<Value>> {
+  ): Promise<LiveMirror<Value>> {
     rejectUnknownOptions(options, "prefix", "onInvalid");
     requireTypeIfDefined(options.onInvalid, "function", "onInvalid");
     const { signal } = connection.newTimeBudget(options);
@@ -148,6 +149,11 @@ export class LiveMirror<Value> implements Mirror<Value> {
 
   get revision(): number {
     return this.#revision;
+  }
+
+  /** The revision at which the keys were last listed. The listeners have been told of each later one that changed them. */
+  get listedRevision(): number {
+    return this.#listedRevision;
   }
 
   get error(): KvError | undefined {
@@ -374,6 +380,7 @@ export class LiveMirror<Value> implements Mirror<Value> {
     const applied = replica.applyStagedChanges();
     const isReload = replica !== this.#cache;
     const changes = isReload && this.#listeners.size > 0 ? this.#cache.differencesTo(replica) : applied;
+    if (isReload) this.#listedRevision = revision;
     this.#cache = replica;
     this.#revisionInCurrentCluster = revision;
     this.#revision = revision;

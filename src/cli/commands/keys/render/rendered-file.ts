@@ -1,0 +1,95 @@
+/** Replaces the file that `raftkv render` writes: it checks the new one, renames it, and reloads the program that reads it. */
+import { randomUUID } from "node:crypto";
+import { existsSync } from "node:fs";
+import { chmod, chown, readFile, readlink, realpath, rm, stat } from "node:fs/promises";
+import { basename, dirname, join, resolve } from "node:path";
+import { writeOutputFile } from "../../../../backup/output-file.ts";
+import { errnoOf, RaftKvError } from "../../../../base/errors.ts";
+import { raceAgainstDeadline } from "../../../../client/core/budget.ts";
+import { OsFileSystem } from "../../../../engine/storage/fs/os-file-system.ts";
+import { startShellCommand, startUserProgram } from "../../../shared/process/user-program.ts";
+
+/** A command that hangs would stop all later changes in silence. */
+const COMMAND_TIMEOUT_MINUTES = 5;
+
+export interface RenderedFile {
+  readonly file: string;
+  /** Shell commands. */
+  readonly check: string | null;
+  readonly reload: string | null;
+}
+
+/** Resolves to whether the file has changed. If it rejects, the file is the old one. */
+export async function replaceIfDifferent(
+  { file, check, reload }: RenderedFile,
+  content: Buffer,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const path = await targetOf(file);
+  const old = await stat(path).catch(nullIfMissing);
+  if (old?.isFile() === true && content.equals(await readFile(path))) return false;
+  // A pattern such as conf.d/* skips a hidden file, and some checkers go by the extension.
+  const draft = join(dirname(path), `.${randomUUID().slice(0, 8)}.${basename(path)}`);
+  const beforeReplacing = async (): Promise<void> => {
+    if (old !== null) {
+      await chown(draft, old.uid, old.gid).catch((cause: unknown) => {
+        throw new RaftKvError("io", "the new file cannot get the owner and group of the old one", { cause });
+      });
+      await chmod(draft, old.mode & 0o7777);
+    }
+    if (check !== null) await runCommand("--check", check, draft, signal);
+    if (reload !== null) await Bun.write(reloadMarkerOf(path), "");
+  };
+  await writeOutputFile(new OsFileSystem(), path, [content], beforeReplacing, draft);
+  return true;
+}
+
+/** Runs the reload if the file has changed since the last one that succeeded, also in an earlier process. */
+export async function reloadIfDue({ file, reload }: RenderedFile, signal: AbortSignal): Promise<boolean> {
+  const path = await targetOf(file);
+  if (reload === null || !existsSync(reloadMarkerOf(path))) return false;
+  await runCommand("--reload", reload, path, signal);
+  await rm(reloadMarkerOf(path), { force: true });
+  return true;
+}
+
+function reloadMarkerOf(path: string): string {
+  return join(dirname(path), `.${basename(path)}.reload-due`);
+}
+
+/** Follows symbolic links, also to a file that does not exist yet, because a rename would replace the link. */
+async function targetOf(file: string): Promise<string> {
+  const existing = await realpath(file).catch(nullIfMissing);
+  if (existing !== null) return existing;
+  const directory = await realpath(dirname(file));
+  const link = await readlink(file).catch(nullIfMissing);
+  return link === null ? join(directory, basename(file)) : targetOf(resolve(directory, link));
+}
+
+function nullIfMissing(error: unknown): null {
+  if (errnoOf(error) === "ENOENT") return null;
+  throw error;
+}
+
+/** The path is an argument, and so never a part of the command's text. The command's output goes to stderr. */
+async function runCommand(
+  flag: "--check" | "--reload",
+  command: string,
+  path: string,
+  signal: AbortSignal,
+): Promise<void> {
+  const stdio = ["ignore", 2, 2] as const;
+  // Without the path, a check would test the old file.
+  const child = /\$\{?1/.test(command)
+    ? startUserProgram(["/bin/sh", "-c", command, "sh", path], { stdio })
+    : startShellCommand(command.trimEnd(), { stdio, args: flag === "--check" ? [path] : [] });
+  const deadline = performance.now() + COMMAND_TIMEOUT_MINUTES * 60_000;
+  const exitCode = await raceAgainstDeadline(child.exited, { deadline, signal });
+  if (exitCode === 0) return;
+  child.kill("SIGKILL");
+  const unfinished = signal.aborted
+    ? "was interrupted"
+    : `did not end within ${COMMAND_TIMEOUT_MINUTES} minutes`;
+  const how = exitCode === undefined ? unfinished : `exited with ${exitCode}`;
+  throw new RaftKvError("failedPrecondition", `the command of ${flag} ${how}`);
+}
