@@ -25,7 +25,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "far-candidates-cross",
-    seed: 1,
+    seed: 7,
     rule: "E18",
     violates: "Leader stays",
     what: "Far members campaign at the same moment, and without a ranking.",
