@@ -1,27 +1,26 @@
 /** Reads a directory as keys: one for each file, with the file's path as its name and the file's bytes as its value. */
 import { closeSync, existsSync, openSync, readdirSync, readSync, realpathSync, statSync } from "node:fs";
-import { basename, dirname } from "node:path";
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { MAX_IMPORTED_RECORD_BYTES } from "../records.ts";
 import { isHiddenPath, pathToBuffer, pathToText } from "./key-paths.ts";
 
-/** In a mounted ConfigMap or Secret, Kubernetes keeps the files in a directory that this link names. */
+/** The files of a mounted ConfigMap or Secret are links through this link, into a directory such as ..2027_01_09. */
 const KUBERNETES_DATA_LINK = "..data";
+const KUBERNETES_VERSION_PATTERN = /^\/\.\.[^/]+/;
 const READ_BYTES = 256 * 1024;
 
 /** Returns the value of each path, without hidden files. Throws RaftKvError, or the error of a system call. */
 export function readDirectory(directory: string): ReadonlyMap<ByteString, ByteString> {
-  const dataLink = `${directory}/${KUBERNETES_DATA_LINK}`;
   const root = realpathSync(directory, "latin1");
-  if (!existsSync(dataLink)) return readTree(root);
-  // Kubernetes replaces the link to update all files at once, and then deletes the former files.
-  const version = realpathSync(dataLink, "latin1");
-  if (dirname(version) !== root || !basename(version).startsWith(".."))
-    throw foreignLinkError(KUBERNETES_DATA_LINK, version);
-  const values = readTree(version);
-  if (realpathSync(dataLink, "latin1") === version) return values;
-  return readDirectory(directory);
+  const dataLink = `${directory}/${KUBERNETES_DATA_LINK}`;
+  const mountedVersion = (): string | null => (existsSync(dataLink) ? realpathSync(dataLink) : null);
+  for (;;) {
+    // Kubernetes updates all files at once by replacing the link. A read across that moment would mix two versions.
+    const version = mountedVersion();
+    const values = readTree(root);
+    if (mountedVersion() === version) return values;
+  }
 }
 
 function readTree(root: ByteString): ReadonlyMap<ByteString, ByteString> {
@@ -52,12 +51,9 @@ function readTree(root: ByteString): ReadonlyMap<ByteString, ByteString> {
 function targetOfLink(link: ByteString, name: ByteString, root: ByteString): ByteString {
   if (!existsSync(pathToBuffer(link))) throw fileError(name, "is a link to a file that does not exist");
   const target = realpathSync(pathToBuffer(link), "latin1");
-  if (`${target}/`.startsWith(`${root}/`) && !isHiddenPath(target.slice(root.length))) return target;
-  throw foreignLinkError(name, target);
-}
-
-function foreignLinkError(name: ByteString, target: ByteString): RaftKvError {
-  return fileError(
+  const inside = target.slice(root.length).replace(KUBERNETES_VERSION_PATTERN, "");
+  if (`${target}/`.startsWith(`${root}/`) && !isHiddenPath(inside)) return target;
+  throw fileError(
     name,
     `is a link to ${pathToText(target)}, which is hidden or outside the directory. To include it, apply a copy made with "cp -RL"`,
   );

@@ -1,6 +1,7 @@
 /** Reads a map in YAML or JSON. Nested maps become paths, and every value stays the text that the file has. */
 import type * as Yaml from "yaml";
 import type { ByteString } from "../../base/byte-string.ts";
+import { describeError, RaftKvError } from "../../base/errors.ts";
 import { bytesFromBase64 } from "../../base/json-bytes.ts";
 import { encodeWtf8 } from "../../base/text.ts";
 import { LineError } from "../records.ts";
@@ -23,7 +24,7 @@ const NULL_PATTERN = /^(?:|~|null|Null|NULL)$/;
 const TEXT_TAG_PATTERN = /^(?:!|tag:yaml\.org,2002:(?:str|int|float|bool|timestamp|map))$/;
 const BINARY_TAG = "tag:yaml.org,2002:binary";
 
-/** Returns the values of a file whose lines end with "\n". Throws LineError. */
+/** Returns the values of a file whose lines end with "\n". Throws LineError, or another RaftKvError. */
 export function readMapFile(text: string, syntax: "json" | "yaml"): readonly NamedValue[] {
   // Load the parser lazily, so that other commands start faster.
   const yaml = require("yaml") as typeof Yaml;
@@ -36,12 +37,13 @@ export function readMapFile(text: string, syntax: "json" | "yaml"): readonly Nam
   // JSON.parse would round numbers and hide duplicate keys. The failsafe schema has no types but text.
   const options = { schema: "failsafe", uniqueKeys: false, prettyErrors: false, lineCounter } as const;
   const documents = yaml.parseAllDocuments(text, options);
-  for (const { errors } of documents)
-    for (const { pos, message } of errors)
-      throw new LineError(
-        { number: lineCounter.linePos(pos[0]).line },
-        `it is not ${syntax.toUpperCase()}: ${message}`,
-      );
+  const [error] = documents.flatMap(({ errors }) => errors);
+  const syntaxProblem = (syntax === "json" ? jsonSyntaxProblem(text) : null) ?? error?.message;
+  if (syntaxProblem !== undefined) {
+    const message = `it is not ${syntax.toUpperCase()}: ${syntaxProblem}`;
+    if (error === undefined) throw new RaftKvError("invalidArgument", message);
+    throw new LineError({ number: lineCounter.linePos(error.pos[0]).line }, message);
+  }
   const [document, second] = documents.filter(
     ({ contents }) => !yaml.isScalar(contents) || contents.source !== "",
   );
@@ -109,6 +111,16 @@ export function readMapFile(text: string, syntax: "json" | "yaml"): readonly Nam
       `it is not a map, such as ${syntax === "json" ? '{"name": "value"}' : "name: value"}`,
     );
   return values;
+}
+
+/** YAML's parser also accepts what is a mistake in JSON, such as a missing comma between two numbers. */
+function jsonSyntaxProblem(text: string): string | null {
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return describeError(error).replace(/^.*JSON Parse error: /, "");
+  }
 }
 
 function valueOf(scalar: Yaml.Scalar | null, refuse: (problem: string) => never): ByteString {

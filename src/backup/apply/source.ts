@@ -2,7 +2,7 @@
 import { statSync } from "node:fs";
 import { basename } from "node:path";
 import type { ByteString } from "../../base/byte-string.ts";
-import { describeError, RaftKvError } from "../../base/errors.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import { parseJsonOrNull } from "../../base/json-bytes.ts";
 import { getBOMEncoding } from "../../base/text-encoding.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
@@ -29,10 +29,8 @@ export interface Source {
 const SOME_LEASE: LeaseId = -1n;
 
 const YAML_NAME_PATTERN = /\.ya?ml$/i;
-const ENV_NAME_PATTERN = /\.env$|^\.env\b/i;
-/** Matches the array of Consul's export, and the output of etcdctl. */
-const EXPORT_START_PATTERN =
-  /^\s*(?:\[|\{\s*"header"\s*:\s*\{\s*"(?:cluster_id|member_id|revision)"|\{\s*"kvs"\s*:\s*\[)/;
+const ENV_NAME_PATTERN = /\.env$|^\.env\b(?!.*\.json$)/i;
+const ETCD_RESPONSE_FIELDS: ReadonlySet<string> = new Set(["header", "kvs", "count", "more"]);
 const RECORD_FIELDS: ReadonlySet<string> = new Set(
   "key value ttl lease revision at flags version create_revision mod_revision".split(" "),
 );
@@ -63,7 +61,6 @@ async function readFile(path: string, prefix: ByteString, given: SourceFormat | 
   const format = given ?? formatOf(basename(path), text);
   if (format === "export") return readExport(text, prefix);
   const values = format === "env" ? readEnvFile(text) : readMapFile(text, format);
-  if (format === "json") requireStrictJson(text);
   return { keys: keysUnderPrefix(values, prefix), warnings: [], isIncomplete: false };
 }
 
@@ -82,33 +79,30 @@ function decodeText(bytes: Uint8Array): string {
 
 function formatOf(name: string, text: string): SourceFormat {
   if (YAML_NAME_PATTERN.test(name)) return "yaml";
-  if (EXPORT_START_PATTERN.test(text) || beginsWithRecord(text) || /\.(?:jsonl|ndjson)$/i.test(name))
-    return "export";
-  if (/\.json$/i.test(name) || /^\s*\{/.test(text)) return "json";
   if (ENV_NAME_PATTERN.test(name)) return "env";
+  if (beginsLikeExport(text) || /\.(?:jsonl|ndjson)$/i.test(name)) return "export";
+  if (/\.json$/i.test(name) || /^\s*\{/.test(text)) return "json";
   throw invalid(`its name does not tell its format: give --format with one of ${SOURCE_FORMATS.join(", ")}`);
 }
 
-/** Returns whether the first JSON value has the fields of an exported record, and no others. */
-function beginsWithRecord(text: string): boolean {
+/** Returns whether the first JSON value is an array as Consul exports it, a record, or a response of etcd. */
+function beginsLikeExport(text: string): boolean {
+  if (/^\s*\[/.test(text)) return true;
   // The first value is the first line, or ends with the first brace at the start of a line, as jq prints it.
-  return [/^\s*\{[^\n]*/, /^\s*\{.*?\n\}/s].some((pattern) => {
-    const fields = Object.keys(parseJsonOrNull(pattern.exec(text)?.[0] ?? "") ?? {});
+  const candidates = [/^\s*\{[^\n]*/.exec(text)?.[0], /^\s*\{.*?\n\}/s.exec(text)?.[0], text];
+  for (const candidate of candidates) {
+    const first = parseJsonOrNull(candidate ?? "") as Readonly<Record<string, unknown>> | null;
+    if (typeof first !== "object" || first === null) continue;
+    const fields = new Set(Object.keys(first));
+    if (fields.isSubsetOf(ETCD_RESPONSE_FIELDS))
+      return Array.isArray(first["kvs"]) || "cluster_id" in Object(first["header"]);
     return (
-      fields.includes("key") &&
-      (fields.includes("value") || fields.includes("mod_revision")) &&
-      fields.every((field) => RECORD_FIELDS.has(field))
+      fields.isSubsetOf(RECORD_FIELDS) &&
+      fields.has("key") &&
+      (fields.has("value") || fields.has("mod_revision"))
     );
-  });
-}
-
-/** YAML's parser also accepts what is a mistake in JSON, such as a missing comma between two numbers. */
-function requireStrictJson(text: string): void {
-  try {
-    JSON.parse(text);
-  } catch (error) {
-    throw invalid(`it is not JSON: ${describeError(error).replace(/^.*JSON Parse error: /, "")}`);
   }
+  return false;
 }
 
 function keysUnderPrefix(values: readonly NamedValue[], prefix: ByteString): Source["keys"] {

@@ -86,6 +86,11 @@ const FILES: readonly (readonly [name: string, text: string, values: Values])[] 
     `A='$x \\n # "' # note\nB="a\\nb \\"c\\" \\$d \\\\n \\q"\nC="two\nlines"\nD=""\nE=it's`,
     { A: '$x \\n # "', B: 'a\nb "c" $d \\n \\q', C: "two\nlines", D: "", E: "it's" },
   ],
+  [
+    "a.json",
+    '  {"count": 1,\n  "kvs": [{"key":"L3AvYQ==","mod_revision":2,"value":"MQ=="}], "header": {}}',
+    { a: "1" },
+  ],
   [".env.local", "A=1\n", { A: "1" }],
   ["dump", '{"key":"/p/a","value":"0"}\n{"key":"/p/a","value":{"base64":"/w=="}}\n', { a: "\xff" }],
   ["a.json", '{\n  "key": "/p/a",\n  "value": "1"\n}\n', { a: "1" }],
@@ -129,7 +134,9 @@ test.each<readonly [string, string | Buffer, string]>([
   ["a.yaml", Buffer.from("a: 1\n", "utf16le"), "it is not text in UTF-8"],
   ["a.json", '{"a": 1 2}', "it is not JSON"],
   ["a.json", '{"a": "1"', "it is not JSON"],
+  ["a.json", '// note\n{"a": "1"}', "a.json:1: it is not JSON: Unrecognized token '/'"],
   ["a.json", "", "it is not JSON"],
+  [".env", "[app]\nA=1\n", ".env:1: it is not of the form NAME=value"],
   [".env", "A=1\nB 2\n", ".env:2: it is not of the form NAME=value"],
   [".env", "A='1\n2'\nA=2\n", ".env:3: A is also in line 1"],
   [".env", 'A="1\nB=2\n', ".env:1: the value of A has no closing quote"],
@@ -172,10 +179,13 @@ test("links are followed within a directory, and in a mounted ConfigMap", async 
   expect(await readTree({ "d/..2027/a": "1", "d/..2027/b/c": "2" }, mount)).toEqual({ a: "1", "b/c": "2" });
 });
 
+test("in an edited copy of a ConfigMap, the visible files count", async () => {
+  expect(await readTree({ "d/..data/a": "old", "d/a": "new", "d/b": "2" })).toEqual({ a: "new", b: "2" });
+});
+
 test.each([
   ["d/l", "../dd/secret", "is hidden or outside"],
   ["d/l", ".git/config", "is hidden or outside"],
-  ["d/..data", "../dd", "is hidden or outside"],
   ["d/l", "missing", "l is a link to a file that does not exist"],
   ["d/l", ".", "l/ is a link to a directory that contains it"],
 ])("the link %s to %s is refused", async (link, target, problem) => {

@@ -30,7 +30,8 @@ export const applyCommand = defineClientCommand({
     String.raw`space and #, and double quotes allow \n, \r, \t, \", \$ and \\. ` +
     'A file that "raftkv import" reads has whole keys, which must be under the prefix.\n\n' +
     "With --dry-run, the exit code is 0 if nothing would be written, 1 if something would, and higher after an error. " +
-    "One transaction holds 128 keys and 1.5 MiB, unless the members allow more.",
+    "One transaction holds 128 keys and 1.5 MiB, unless the members allow more. " +
+    "SOURCE is read into memory, and the plan takes disk space in $TMPDIR or /var/tmp.",
   arguments: {
     source: argument(
       filePathReader,
