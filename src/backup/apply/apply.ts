@@ -12,7 +12,7 @@ import type { StoredKeyValue } from "../undo/history-source.ts";
 import { isHiddenPath, pathToText } from "./key-paths.ts";
 
 export interface ApplyGoal {
-  /** Ends with a slash, or is empty. */
+  /** Ends with a slash. */
   readonly prefix: ByteString;
   /** The keys of the source, which all begin with the prefix. */
   readonly wanted: ReadonlyMap<ByteString, WantedKeyValue>;

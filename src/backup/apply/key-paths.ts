@@ -2,9 +2,9 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { keyToText } from "../../client/commands/key-text.ts";
 
-/** Ends a prefix with a slash, so that /app does not select /apple. The empty prefix stays empty. */
+/** Ends a prefix with a slash, so that /app does not select /apple. */
 export function asDirectoryPrefix(prefix: ByteString): ByteString {
-  return prefix === "" || prefix.endsWith("/") ? prefix : `${prefix}/`;
+  return prefix.endsWith("/") ? prefix : `${prefix}/`;
 }
 
 /** Returns whether the file, or a directory above it, has a name that begins with a dot. */

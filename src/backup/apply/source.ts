@@ -113,7 +113,7 @@ function keysUnderPrefix(values: readonly NamedValue[], prefix: ByteString): Sou
     const earlier = keys.get(key);
     if (earlier !== undefined)
       throw new LineError(place, `${pathToText(each.name)} is also in line ${earlier.lineNumber}`);
-    if (prefix !== "" && each.name.startsWith("/"))
+    if (each.name.startsWith("/"))
       throw new LineError(
         place,
         `${pathToText(each.name)} would become ${pathToText(key)}: names follow the prefix, so leave out the first slash`,

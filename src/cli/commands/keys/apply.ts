@@ -69,10 +69,6 @@ export const applyCommand = defineClientCommand({
   async run(values) {
     if (values.prefix === null) throw new UsageError("give --prefix, such as --prefix /app/");
     const prefix = asDirectoryPrefix(argumentBytes(values.prefix, values.base64).toString("latin1"));
-    if (values.prune && prefix === "")
-      throw new UsageError(
-        "--prune needs a prefix that is not empty, because it would delete all other keys",
-      );
     const source = await readSource(values.source, prefix, values.format);
     if (values.prune) requireSafeToPrune(values.source, source);
     for (const warning of source.warnings) await printNotice(`warning: ${warning}`);

@@ -73,7 +73,7 @@ longTest("--prune refuses an empty prefix, and a source that is empty or incompl
     count: 2,
   });
   for (const [prefix, stdin, exitCode, problem] of [
-    ["", '{"b":"2"}', 2, "needs a prefix that is not empty"],
+    ["", '{"b":"2"}', 2, "--prefix needs a value"],
     ["app/", "{}", 6, "has no keys"],
     ["app/", part, 6, "--prune needs all keys"],
   ] as const)
