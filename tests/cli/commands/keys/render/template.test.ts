@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { readEnvFile } from "../../../../../src/backup/apply/env-file.ts";
 import { Template } from "../../../../../src/cli/commands/keys/render/template.ts";
 
 function render(text: string, keys: Record<string, string | Buffer> = {}): string {
@@ -48,6 +49,7 @@ test.each(["", "plain", "two words", "it's", "$HOME `id` \\n", 'it\'s "$HOME" `i
   (value) => {
     const quoted = (filter: string) => render(`{{ "/a/x" | key | ${filter} }}`, { "/a/x": value });
     expect(JSON.parse(quoted("json"))).toBe(value);
+    expect(readEnvFile(`X=${quoted("dotenv")}\n`)[0]?.value).toBe(Buffer.from(value).toString("latin1"));
     for (const filter of ["shell", "dotenv"])
       expect(Bun.spawnSync(["sh", "-c", `X=${quoted(filter)}\nprintf %s "$X"`]).stdout.toString()).toBe(
         value,
