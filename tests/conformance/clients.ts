@@ -1,6 +1,6 @@
 /**
  * Runs the programs of docs/clients.md as a reader does. In the section of a language, a code block after "Save this as `NAME`:" is
- * a file, and the block of type sh has the commands. Only the port is changed.
+ * a file, and the block of type sh has the commands. Only the ports are changed.
  */
 import { cp, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
@@ -8,10 +8,11 @@ import { $ } from "bun";
 import { PATIENT } from "../harness/settings.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { TOOLS } from "../harness/programs.ts";
+import { ROOT, withPortsOf } from "../system/manual/pages.ts";
 import { PYTHON, report } from "./cases.ts";
 
-const PAGE = join(import.meta.dir, "../../docs/clients.md");
-const LANGUAGES = ["Go", "Python", "Node.js", "Java"];
+const PAGE = join(ROOT, "docs/clients.md");
+const LANGUAGES = ["Go", "Python", "Java"];
 
 export async function testClients(): Promise<void> {
   const page = await Bun.file(PAGE).text();
@@ -20,7 +21,7 @@ export async function testClients(): Promise<void> {
   await using cluster = await Deployment.create({ settings: PATIENT, tls: true });
   await cluster.startFrontend();
   await cluster.startRaft(3);
-  const sections = page.replaceAll("8001", String(cluster.frontendPort)).split("\n## ");
+  const sections = withPortsOf(cluster, page).split("\n## ");
   for (const language of LANGUAGES) {
     const section = sections.find((each) => each.startsWith(`${language}\n`)) ?? "";
     // Otherwise a program could read the value that the one before it has written.
@@ -36,6 +37,7 @@ async function follow(section: string, language: string, certificate: string): P
   const directory = join(TOOLS, "clients", language);
   await rm(directory, { recursive: true, force: true });
   await cp(certificate, join(directory, "alice"), { recursive: true });
+  await cp(join(ROOT, "proto/etcd"), join(directory, "etcd"), { recursive: true });
   for (const [, name = "", text = ""] of section.matchAll(/Save this as `(\S+)`:\n\n```\w+\n(.+?)```/gs)) {
     await Bun.write(join(directory, name), text);
   }

@@ -2,6 +2,7 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { requireDefined } from "../../../src/base/assert.ts";
+import type { Deployment } from "../../harness/deployment.ts";
 
 export const ROOT: string = join(import.meta.dir, "../../..");
 
@@ -36,4 +37,11 @@ export function commandsIn(text: string): readonly Example[] {
     const [line = "", ...output] = example.replaceAll(/\\\n */g, "").split("\n");
     return { command: line.replace(/ +# .*/, ""), output: output.join("\n").trim() };
   });
+}
+
+/** Replaces the default ports of the frontend and of three members with those of a deployment. */
+export function withPortsOf(cluster: Deployment, text: string): string {
+  return text.replaceAll(/\b(?:8001|900[123])\b/g, (port) =>
+    String(port === "8001" ? cluster.frontendPort : cluster.address(Number(port) - 9001).split(":").at(-1)),
+  );
 }
