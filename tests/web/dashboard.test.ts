@@ -54,6 +54,8 @@ longTest(
     await inspect(page, "no-cluster");
     await button(page, "Start 3 members").click();
     await shows(page, "Healthy");
+    // Status has failed while there was no cluster.
+    forgetFailedRequests(errors);
     const load = site.cluster.run("bench", "--rate", "100", "--reads", "0.7", "--duration", "20");
     await shows(region(page, "Throughput"), /^[1-9].*\/s$/);
     await shows(region(page, "Latency"), /\d ms$/);
