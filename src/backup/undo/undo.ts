@@ -73,10 +73,11 @@ async function* writesToRevertRevision(
           : "are older than the archive's beginning";
       throw new RaftKvError("failedPrecondition", `the values before revision ${revision} ${problem}`);
     }
-    // Skip puts that changed neither the value nor the lease.
-    const real = changes.filter(
-      ({ previous, isDeletion, value, lease }) =>
-        isDeletion || previous?.value !== value || previous.lease !== lease,
+    // A transaction can put a key and then delete it. Only the last change of each key has lasted.
+    const lasting = [...new Map(changes.map((change) => [change.key, change])).values()];
+    // Skip changes that left the key as it was before the revision.
+    const real = lasting.filter(({ previous, isDeletion, value, lease }) =>
+      isDeletion ? previous !== null : previous?.value !== value || previous.lease !== lease,
     );
     yield real.map(({ key, lease, previous, isDeletion }) => ({
       key,

@@ -64,6 +64,18 @@ longTest("put --if-revision writes only at the revision that get and put show", 
   expect(await json("get", "cas", "--at", String(written["revision"]))).not.toHaveProperty("ttl");
 });
 
+longTest("undo takes back a transaction that has put and then deleted its keys", async () => {
+  await json("put", "twice/existing", "old");
+  const keys = ["twice/existing", "twice/new"].map(btoa);
+  const success = ["request_put", "request_delete_range"].flatMap((kind) =>
+    keys.map((key) => ({ request_txn: { success: [{ [kind]: { key } }] } })),
+  );
+  const { header } = await cluster.call(0, "kv/txn", { success });
+  expect(await json("undo", header.revision, "--yes")).toMatchObject({ exitCode: 0 });
+  expect(await json("get", "twice/existing")).toMatchObject({ value: "old" });
+  expect(await json("get", "twice/new")).toMatchObject({ found: false });
+});
+
 longTest("delete --if-revision deletes only at the revision that get shows", async () => {
   const { revision } = await json("put", "owned", "a");
   await json("put", "other", "v");
