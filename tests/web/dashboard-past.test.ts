@@ -81,7 +81,7 @@ longTest(
     page.on("dialog", (dialog) => void dialog.accept());
     const leader = await shownLeader(page);
     await region(page, leader).getByText("Details").click();
-    await shows(page.locator("[data-role=Follower]"), /\d ms$/);
+    await shows(region(page, leader), /\d ms to \d/);
     const [stopped = "", killed = ""] = ["server-0", "server-1", "server-2"].filter(
       (name) => name !== leader,
     );
