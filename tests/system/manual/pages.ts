@@ -42,6 +42,13 @@ export function commandsIn(text: string): readonly Example[] {
 /** Replaces the default ports of the frontend and of three members with those of a deployment. */
 export function withPortsOf(cluster: Deployment, text: string): string {
   return text.replaceAll(/\b(?:8001|900[123])\b/g, (port) =>
-    String(port === "8001" ? cluster.frontendPort : cluster.address(Number(port) - 9001).split(":").at(-1)),
+    String(
+      port === "8001"
+        ? cluster.frontendPort
+        : cluster
+            .address(Number(port) - 9001)
+            .split(":")
+            .at(-1),
+    ),
   );
 }

@@ -68,22 +68,25 @@ longTest("the Python program and raftkv lock exclude each other", async () => {
   expect(await tryLock()).toBe(0);
 });
 
-longTest("the Python program's watch leaves a dead or silent member, and delivers each change once", async () => {
-  await using cluster = await clusterWithProgram();
-  const put = async (value: string): Promise<void> => {
-    const { code } = await cluster.run("put", "k", value, "--tls", "alice", "--timeout", "30");
-    expect(code).toBe(0);
-  };
-  const watcher = python(cluster, "watcher", "for event in watch(b'k', 1): print(event.kv.value.decode())");
-  await put("first");
-  await untilPrinted(watcher, "first");
-  await cluster.kill([0]);
-  await put("second");
-  await untilPrinted(watcher, "second");
-  await cluster.startServer(0);
-  cluster.pause(1);
-  await put("third");
-  await untilPrinted(watcher, "third");
-  cluster.resume(1);
-  expect(watcher.output().match(/^(?:first|second|third)$/gm)).toEqual(["first", "second", "third"]);
-});
+longTest(
+  "the Python program's watch leaves a dead or silent member, and delivers each change once",
+  async () => {
+    await using cluster = await clusterWithProgram();
+    const put = async (value: string): Promise<void> => {
+      const { code } = await cluster.run("put", "k", value, "--tls", "alice", "--timeout", "30");
+      expect(code).toBe(0);
+    };
+    const watcher = python(cluster, "watcher", "for event in watch(b'k', 1): print(event.kv.value.decode())");
+    await put("first");
+    await untilPrinted(watcher, "first");
+    await cluster.kill([0]);
+    await put("second");
+    await untilPrinted(watcher, "second");
+    await cluster.startServer(0);
+    cluster.pause(1);
+    await put("third");
+    await untilPrinted(watcher, "third");
+    cluster.resume(1);
+    expect(watcher.output().match(/^(?:first|second|third)$/gm)).toEqual(["first", "second", "third"]);
+  },
+);
