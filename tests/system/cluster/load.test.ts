@@ -34,13 +34,19 @@ longTest("I3, I4: 10,000 puts at once on one connection all get a reply, and no 
   await cluster.put("after the flood", "value");
 });
 
-longTest("`raftkv bench` through the frontend writes its keys before it reads them", async () => {
-  const flags = ["--reads", "0.5", "--duration", "1", "--keys", "100", "--warm-up", "0", "--timeout", "60"];
-  const { stdout } = await cluster.run("bench", ...flags, "--json");
-  const { puts, gets } = JSON.parse(stdout);
-  expect([puts.count > 0, gets.count > 0]).toEqual([true, true]);
-  expect(await cluster.get("bench/99")).toHaveLength(256);
-});
+longTest(
+  "`raftkv bench` through the frontend writes its own keys, and leaves only those of others",
+  async () => {
+    const flags = ["--reads", "0.5", "--duration", "1", "--keys", "100", "--warm-up", "0", "--timeout", "60"];
+    await cluster.put("bench/1", "mine");
+    const { stdout } = await cluster.run("bench", ...flags, "--json");
+    const { puts, gets, settings } = JSON.parse(stdout);
+    expect([puts.count > 0, gets.count > 0]).toEqual([true, true]);
+    const history = await cluster.run("history", `${settings.keyPrefix}99`, "--json");
+    expect(JSON.parse(history.stdout.split("\n")[0] ?? "").value).toHaveLength(256);
+    expect((await cluster.run("list", "bench/")).stdout).toBe("bench/1\tmine\n");
+  },
+);
 
 longTest(
   "F7: `raftkv bench` follows the leader after a failure, counts the election, and ends on Ctrl-C",

@@ -1,3 +1,8 @@
+import { randomBytes } from "node:crypto";
+import { describeError } from "../../../base/errors.ts";
+import { EtcdClient } from "../../../client/commands/etcd-client.ts";
+import { toKeyAndRangeEnd } from "../../shared/keys.ts";
+import { printNotice } from "../../shared/terminal.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { benchJson, benchText } from "./report.ts";
 import { runBench } from "./run.ts";
@@ -17,7 +22,7 @@ export const benchCommand = defineClientCommand({
   name: "bench",
   summary: "Measure the throughput and latency of the running cluster",
   details:
-    "It writes keys that start with bench/. By default each client sends its next call when the one before has ended. " +
+    "It writes keys under a new prefix, bench/RANDOM/, and deletes them at the end. By default each client sends its next call when the one before has ended. " +
     "With --rate calls are due at fixed times, and their latency counts from then: use this to see how the cluster " +
     "answers under a given load. No call is retried. Ctrl-C ends the run and prints the result so far.",
   options: {
@@ -52,12 +57,20 @@ export const benchCommand = defineClientCommand({
     async run(signal) {
       const connections = Math.ceil(clients / CLIENTS_PER_CONNECTION);
       const calls = { dialer, consistency, timeoutMs: timeout, connections };
+      const addresses =
+        servers === null ? [address] : await discoverServerAddresses(dialer, servers, timeout);
+      const keyPrefix = `bench/${randomBytes(6).toString("hex")}/`;
+      using etcd = new EtcdClient(addresses, timeout, dialer);
+      await using cleanup = new AsyncDisposableStack();
+      // The target is closed before the cleanup, so that no further put follows the deletion.
       using target =
-        servers === null
-          ? new FrontendTarget(address, calls)
-          : new DirectToServersTarget(await discoverServerAddresses(dialer, servers, timeout), calls);
+        servers === null ? new FrontendTarget(address, calls) : new DirectToServersTarget(addresses, calls);
+      // An unreachable cluster fails here, before there is anything to delete.
+      await target.fetchHighestTerm();
+      cleanup.defer(() => deleteKeys(etcd, keyPrefix));
       using progress = new ProgressLine();
       const load = {
+        keyPrefix,
         reads,
         clients,
         keys,
@@ -82,6 +95,16 @@ export const benchCommand = defineClientCommand({
     },
   }),
 });
+
+/** Deletes the keys of a run. A failure is only reported, because the measurement is still valid. */
+async function deleteKeys(etcd: EtcdClient, prefix: string): Promise<void> {
+  try {
+    await etcd.call("KV/DeleteRange", toKeyAndRangeEnd(Buffer.from(prefix), true));
+  } catch (error) {
+    const cure = `remove them with "raftkv delete ${prefix} --prefix"`;
+    await printNotice(`warning: keys of this run may remain (${describeError(error)}): ${cure}`);
+  }
+}
 
 /** Resolves to the addresses of all servers of the cluster. Falls back to the addresses given with --servers. */
 async function discoverServerAddresses(

@@ -2,12 +2,7 @@ import { createHistogram, type RecordableHistogram } from "node:perf_hooks";
 import { RaftKvError } from "../../../base/errors.ts";
 import { encodeWrite } from "../../../engine/kv/commands/write-codec.ts";
 import type { BenchReply, BenchTarget } from "./target.ts";
-import {
-  benchKeyForIndex,
-  BenchWorkload,
-  type BenchmarkOperation,
-  type WorkloadOptions,
-} from "./workload.ts";
+import { BenchWorkload, type BenchmarkOperation, type WorkloadOptions } from "./workload.ts";
 
 export interface BenchOptions extends WorkloadOptions {
   /** The number of concurrent clients, each with one call in flight. */
@@ -94,7 +89,7 @@ async function preloadKeys(
   for (let first = 0; first < keys && !signal.aborted; first += length) {
     const count = Math.min(length, keys - first);
     const writes = Array.from({ length: count }, (_, at) =>
-      encodeWrite({ key: benchKeyForIndex(first + at), value: workload.randomValue() }),
+      encodeWrite({ key: workload.keyAt(first + at), value: workload.randomValue() }),
     );
     const { code, error } = await target.putMany(writes);
     if (code !== "OK") throw new RaftKvError("unavailable", `cannot write the keys to be read: ${error}`);

@@ -3,7 +3,8 @@ import { Random } from "../../../base/random.ts";
 export interface WorkloadOptions {
   /** The share of operations that read, 0 to 1. */
   readonly reads: number;
-  /** Operations use the keys bench/0 to bench/<keys - 1>, each as often as any other. */
+  readonly keyPrefix: string;
+  /** Operations use the keys <keyPrefix>0 to <keyPrefix><keys - 1>, each as often as any other. */
   readonly keys: number;
   readonly valueBytes: number;
 }
@@ -32,7 +33,7 @@ export class BenchWorkload {
   }
 
   nextOperation(): BenchmarkOperation {
-    const key = benchKeyForIndex(this.#random.int(0, this.#options.keys - 1));
+    const key = this.keyAt(this.#random.int(0, this.#options.keys - 1));
     return this.#random.chance(this.#options.reads)
       ? { kind: "get", key }
       : { kind: "put", key, value: this.randomValue() };
@@ -42,8 +43,8 @@ export class BenchWorkload {
     const start = this.#random.int(0, DISTINCT_VALUE_COUNT - 1);
     return this.#randomValuePool.subarray(start, start + this.#options.valueBytes);
   }
-}
 
-export function benchKeyForIndex(key: number): Buffer {
-  return Buffer.from(`bench/${key}`);
+  keyAt(index: number): Buffer {
+    return Buffer.from(`${this.#options.keyPrefix}${index}`);
+  }
 }

@@ -4,6 +4,7 @@ import type { BenchReply, BenchTarget } from "../../../../src/cli/commands/bench
 import { splitKeyAndValue } from "../../../../src/engine/kv/commands/write-codec.ts";
 
 const OPTIONS: BenchOptions = {
+  keyPrefix: "bench/",
   reads: 0,
   keys: 10,
   valueBytes: 16,
