@@ -46,7 +46,7 @@ import {
 } from "./commands/users/role.ts";
 import { salvageCommand } from "./commands/files/salvage.ts";
 import { serverCommand } from "./commands/serve/server.ts";
-import { optionsBeforeCommand } from "./shared/leading-options.ts";
+import { optionsBeforeCommand } from "./shared/parsing/leading-options.ts";
 import { didYouMeanSuffix } from "./shared/suggestion.ts";
 import { spellingsOf, type CliCommand } from "./shared/command.ts";
 import {

@@ -29,7 +29,7 @@ export async function dispatch(args: readonly string[]): Promise<CliResult> {
     const { serverCommand } = await import("./commands/serve/server.ts");
     return serverCommand.run(args);
   }
-  const { optionsBeforeCommand } = await import("./shared/leading-options.ts");
+  const { optionsBeforeCommand } = await import("./shared/parsing/leading-options.ts");
   const { spellingsOf } = await import("./shared/command.ts");
   const nameAt = optionsBeforeCommand(args).length;
   const [, load] =

@@ -46,7 +46,7 @@ export interface DeploymentOptions {
 export interface LaunchOptions {
   /** The initial cluster. Default: with etcd's flags only this member; with native flags it does not bootstrap. */
   readonly peers?: readonly number[];
-  /** Follow the usual flags, and so override them. */
+  /** Follow the usual flags, and override them. */
   readonly flags?: readonly string[];
   /** Leaves out the usual flags. */
   readonly isBare?: boolean;
@@ -189,7 +189,7 @@ ${settings}`;
   protected memberCommand(n: number, launch: LaunchOptions): readonly string[] {
     const { program = this.#program, prefix = [], flags = [], isBare = false } = launch;
     if (this.options.style !== "etcd")
-      return [...prefix, program, ...(isBare ? [] : this.#nativeFlags(n, launch)), ...flags];
+      return [...prefix, program, ...overridden(isBare ? [] : this.#nativeFlags(n, launch), flags)];
     if (isBare) return [...prefix, this.etcdLink(program), ...flags];
     // etcd would refuse the flag, but ignores the variable.
     const consent = this.#isExposed ? ["env", "ETCD_INSECURE=true"] : [];
@@ -197,7 +197,7 @@ ${settings}`;
   }
 
   protected frontendCommand(flags: readonly string[]): readonly string[] {
-    return [this.#program, ...this.#nativeSecurity, ...flags];
+    return [this.#program, ...overridden(this.#nativeSecurity, flags)];
   }
 
   protected onMachine(machine: number, command: readonly string[]): string[] {
@@ -274,4 +274,12 @@ ${settings}`;
   #port(n: number): number {
     return this.basePort + (this.#hasMachines ? 0 : n);
   }
+}
+
+/** Returns the native flags `usual` without those that `flags` has too, followed by `flags`. */
+function overridden(usual: readonly string[], flags: readonly string[]): readonly string[] {
+  const names = new Set(flags.map((flag) => flag.replace(/=.*/s, "")));
+  const isKept = (at: number): boolean =>
+    !names.has(usual.findLast((each, before) => before <= at && each.startsWith("--")) ?? "");
+  return [...usual.filter((_, at) => isKept(at)), ...flags];
 }

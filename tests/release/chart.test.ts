@@ -154,6 +154,18 @@ longTest("a restore accepts weak certificates if the backup agent does", async (
   expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toContain("--allow-weak-certificates");
 });
 
+longTest(
+  "extraArgs replace the chart's flags of the same name, because a command refuses two values",
+  async () => {
+    const backup = await render("backup.keep=1d,backup.extraArgs={--keep=2d}");
+    const follow = await render("follow.source={http://etcd:2379},follow.extraArgs={--timeout=5}");
+    expect(JSON.stringify(backup).match(/--keep=\w+/g)).toEqual(["--keep=2d"]);
+    const agents = follow.flatMap(({ spec }) => spec?.template?.spec.containers ?? []);
+    const { args = [] } = agents.find((each) => each.args?.includes("--timeout=5")) ?? {};
+    expect(args.filter((arg) => arg.startsWith("--timeout"))).toEqual(["--timeout=5"]);
+  },
+);
+
 longTest.each(["none", "a", "a@1"])(
   "the values of the order %s:restore do not apply to a later one",
   async (key) => {

@@ -4,6 +4,8 @@ import { isIP } from "node:net";
 export interface ValueReader<T> {
   /** A phrase such as "an integer from 1 to 9". Error messages put it after "expected" or "must be". */
   readonly expected: string;
+  /** Whether the text is a list with commas. A flag with such a value may be repeated. */
+  readonly isList?: true;
   /** Parses `text`, or returns null if it is invalid. */
   read(text: string): T | null;
 }

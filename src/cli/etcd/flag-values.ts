@@ -19,6 +19,7 @@ function commaListReader<T>(
 ): ValueReader<NonEmptyList<T>> {
   return {
     expected,
+    isList: true,
     read(text) {
       const parts = new Set(text.split(",").map((part) => part.trim()));
       const [first = null, ...others] = [...parts].filter((part) => part !== "").map(parse);

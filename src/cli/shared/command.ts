@@ -2,21 +2,17 @@
  * Defines and parses commands. To add one, write a file in cli/ that exports the result of `command({…})`, and list it in
  * cli/command-line.ts. Every command has --json and --help without declaring them.
  */
-import { parseArgs } from "citty";
 import type { ValueReader } from "../../base/config/value-reader.ts";
 import { UsageError, type CliResult } from "./result.ts";
-import { didYouMeanSuffix } from "./suggestion.ts";
+import { splitArguments, type OptionSyntax } from "./parsing/split-arguments.ts";
 
 /** A named option or a positional argument. */
-export interface Parameter<T> {
+export interface Parameter<T> extends OptionSyntax {
   readonly help: string;
-  readonly isHidden?: true;
   /** Whether "raftkv help connection" describes the option, instead of the help of each command. */
   readonly isForConnection?: true;
   /** Whether the value is an address, which may be written as a URL. */
   readonly isAddress?: boolean;
-  /** What --help calls the value, such as "SECONDS"; null for an option without a value. */
-  readonly valueNameInHelp: string | null;
   /** The default value, as it would be typed on the command line; null if there is no default. */
   readonly default: string | null;
   /**
@@ -142,6 +138,7 @@ export function option<T>(
     valueNameInHelp: placeholder,
     default: defaultText,
     isAddress: "isAddress" in reader,
+    ...(reader.isList && { joinRepeats: joinLists }),
     read(text, name) {
       if (text === null) return null;
       const value = reader.read(text);
@@ -149,6 +146,11 @@ export function option<T>(
       throw new UsageError(`${name} must be ${reader.expected}, not ${JSON.stringify(text)}`);
     },
   };
+}
+
+/** Joins lists with commas into one, in which each item appears once. */
+export function joinLists(lists: readonly string[]): string {
+  return [...new Set(lists.flatMap((list) => list.split(",")))].join();
 }
 
 /** Declares a boolean option. It is false if it is absent, or written as --NAME=false or --no-NAME. */
@@ -211,7 +213,7 @@ function parseCommandArgs(
   const end =
     command.trailingArgsNameInHelp === undefined || !args.includes("--") ? args.length : args.indexOf("--");
   const rest = args.slice(end + 1);
-  const { values, positionals } = splitOptionsAndPositionals(program, command.options, args.slice(0, end));
+  const { given, positionals } = splitArguments(program, command.options, args.slice(0, end));
   const names = Object.keys(command.arguments).map((name) => name.toUpperCase());
   const synopsis = command.name === "" ? "raftkv COMMAND [OPTIONS]" : usageLine(command);
   if (Object.values(command.arguments)[positionals.length]?.default === "") {
@@ -224,63 +226,28 @@ function parseCommandArgs(
     throw new UsageError(`${command.trailingArgsNameInHelp} is missing: ${synopsis}`);
   }
   const isHttps = (name: string): boolean =>
-    command.options[name]?.isAddress === true && /https:\/\//i.test(String(values[name]));
+    command.options[name]?.isAddress === true && /https:\/\//i.test(given[name] ?? "");
   const argumentValues = Object.entries(command.arguments).map(([name, { read }], at) => [
     name,
-    read(positionals[at] ?? null, name.toUpperCase()),
+    read(requireUtf8(positionals[at], name.toUpperCase()), name.toUpperCase()),
   ]);
   return Object.fromEntries([
     ["rest", rest],
-    ["httpsOption", Object.keys(values).find(isHttps) ?? null],
-    ["given", Object.fromEntries(Object.entries(values).map(([name, value]) => [name, String(value)]))],
-    ...Object.entries(command.options).map(([name, option]) => {
-      const value = values[name];
-      return [name, option.read(value === undefined ? option.default : String(value), `--${name}`)];
-    }),
+    ["httpsOption", Object.keys(given).find(isHttps) ?? null],
+    ["given", given],
+    ...Object.entries(command.options).map(([name, option]) => [
+      name,
+      option.read(requireUtf8(given[name], `--${name}`) ?? option.default, `--${name}`),
+    ]),
     ...argumentValues,
   ]);
 }
 
 /**
- * Throws UsageError for an unrecognised boolean value. The argument parser (citty) treats everything except "false" as
- * true, so --erase=no would otherwise erase the data.
+ * Throws UsageError for text with U+FFFD, which the runtime puts in place of bytes that are not UTF-8. Such a path or
+ * name would mean another file or user. The error does not show the text, which may be a password.
  */
-function checkBooleanFlagValue(parameters: Parameters, arg: string): void {
-  const [, name = "", value = ""] = /^--([^=]+)=(.*)$/s.exec(arg) ?? [];
-  if (parameters[name]?.valueNameInHelp !== null || /^(?:false|true|True|TRUE|yes|on|1)$/.test(value)) return;
-  throw new UsageError(`--${name} must be true or false, or have no value, not ${JSON.stringify(value)}`);
-}
-
-/**
- * Splits the arguments into options and positional arguments. Throws UsageError for unknown options, which the argument
- * parser (citty) would accept.
- */
-function splitOptionsAndPositionals(program: string, parameters: Parameters, args: readonly string[]) {
-  const definitions = Object.entries(parameters).map(
-    ([name, { valueNameInHelp }]) =>
-      [name, { type: valueNameInHelp === null ? "boolean" : "string" }] as const,
-  );
-  for (const arg of args.slice(0, args.includes("--") ? args.indexOf("--") : args.length))
-    checkBooleanFlagValue(parameters, arg);
-  const { _: positionals, ...values } = parseArgs([...args], Object.fromEntries(definitions));
-  for (const [name, value] of Object.entries(values)) {
-    // The parser citty also reports each option in camel case, such as valueSize for --value-size.
-    const option = name.replaceAll(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
-    if (!Object.hasOwn(parameters, option)) {
-      // There are no one-letter options, so this must be a positional argument that begins with a dash, such as "-5".
-      const isArgument = name.length === 1;
-      const known = Object.keys(parameters).filter((each) => !parameters[each]?.isHidden);
-      const hint = didYouMeanSuffix(
-        `--${name}`,
-        [...known, "help"].map((each) => `--${each}`),
-      );
-      throw new UsageError(
-        isArgument
-          ? `unknown option -${name}: write "--" before arguments that begin with "-"`
-          : `unknown option --${name}: "${program} --help" lists the options${hint}`,
-      );
-    }
-    if (value === "" || String(value).startsWith("--")) throw new UsageError(`--${option} needs a value`);
-  }
-  return { values, positionals };
+function requireUtf8(text: string | undefined, name: string): string | null {
+  if (text?.includes("\uFFFD")) throw new UsageError(`${name} must be UTF-8 text`);
+  return text ?? null;
 }

@@ -117,6 +117,7 @@ export const fractionReader: ValueReader<number> = {
 
 export const nameListReader: ValueReader<readonly string[]> = {
   expected: "names, separated by commas",
+  isList: true,
   read(text) {
     const names = text.split(",").map((name) => name.trim());
     return names.includes("") ? null : names;
@@ -131,6 +132,7 @@ export const clusterNameReader: ValueReader<string> = {
 /** Reads the IP addresses and host names for a certificate. */
 export const hostListReader: ValueReader<readonly string[]> = {
   expected: "IP addresses and host names, such as 10.0.0.1,db.example.com",
+  isList: true,
   read(text) {
     const hosts = text.split(",").map((host) => host.trim());
     const isValid = hosts.every((host) => isIP(host) !== 0 || /^(\*\.)?[A-Za-z][A-Za-z0-9.-]*$/.test(host));
@@ -157,16 +159,21 @@ function addressReader<T>(expected: string, parse: (text: string) => T | null): 
   return { expected, isAddress: true, read: (text) => parse(text.replaceAll(url, "$1")) };
 }
 
+function addressesReader<T>(expected: string, parse: (text: string) => T | null): AddressReader<T> {
+  return { ...addressReader(expected, parse), isList: true };
+}
+
 /** An address to connect to: "host:port". */
 export const dialAddressReader = addressReader(ADDRESS_SYNTAX_HINT, parseAddress);
 
-export const dialAddressesReader = addressReader(
+export const dialAddressesReader = addressesReader(
   `${ADDRESS_SYNTAX_HINT}, or a URL, or a list of these`,
   parseAddresses,
 );
 
 export const hostNamesReader: ValueReader<readonly string[]> = {
   expected: "host names with commas, without a scheme, port or path, such as kv.example.com",
+  isList: true,
   read: (text) => (/^[\w.-]+(?:,[\w.-]+)*$/.test(text) ? text.split(",") : null),
 };
 
@@ -175,20 +182,20 @@ export const listenAddressReader = addressReader(
   parseHostAndPort,
 );
 
-export const addressListReader = addressReader(
+export const addressListReader = addressesReader(
   "addresses of servers, such as 10.0.0.1:9001,10.0.0.2:9001",
   parseAddresses,
 );
 
-export const peerListReader = addressReader(PEERS_SYNTAX_HINT, parsePeers);
+export const peerListReader = addressesReader(PEERS_SYNTAX_HINT, parsePeers);
 
-export const memberListReader = addressReader(
+export const memberListReader = addressesReader(
   `${PEERS_SYNTAX_HINT}, or ids alone, such as 0,1,2`,
   parsePeersOrBareIds,
 );
 
 /** Servers of a running cluster, with or without their ids. */
-export const seedAddressListReader = addressReader<readonly SeedServer[]>(
+export const seedAddressListReader = addressesReader<readonly SeedServer[]>(
   `${addressListReader.expected} or 0=10.0.0.1:9001,1=10.0.0.2:9001`,
   (text) => {
     if (text.includes("=")) return parsePeers(text);

@@ -374,6 +374,10 @@ function reexecToSetProcessName(id: number, stateDirectory: string): void {
   const name = processName(id);
   if (process.argv0 === name) return;
   const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
-  const args = [name, ...selfCommand().slice(1), ...identity, ...process.argv.slice(2)];
+  // The user's --state-dir may be another spelling of the same path, and different values would be refused.
+  const others = process.argv
+    .slice(2)
+    .filter((arg, at, all) => !/^--state-dir(?:=|$)/.test(arg) && all[at - 1] !== "--state-dir");
+  const args = [name, ...selfCommand().slice(1), ...identity, ...others];
   process.execve?.(process.execPath, args, { ...memberBunTuning(), ...process.env });
 }

@@ -124,19 +124,14 @@ spec:
         {{- if $backup.enabled }}
         - name: backup
           command: [raftkv, backup, run]
-          args:
-            - {{ quote $archive }}
-            - --address={{ include "raftkv.agentAddresses" . }}
-            - --tls=/run/raftkv-tls
-            {{- with $backup.keep }}
-            - --keep={{ . }}
-            {{- end }}
-            {{- if $backup.keySecret }}
-            - --archive-key=/run/raftkv-key/archive.key
-            {{- end }}
-            {{- range $backup.extraArgs }}
-            - {{ quote . }}
-            {{- end }}
+          {{- $own := list $archive (print "--address=" (include "raftkv.agentAddresses" .)) "--tls=/run/raftkv-tls" }}
+          {{- with $backup.keep }}
+          {{- $own = append $own (print "--keep=" .) }}
+          {{- end }}
+          {{- if $backup.keySecret }}
+          {{- $own = append $own "--archive-key=/run/raftkv-key/archive.key" }}
+          {{- end }}
+          args: {{ include "raftkv.withExtraArgs" (list $own $backup.extraArgs) }}
           env:
             {{- include "raftkv.namespaceVariables" . | nindent 12 }}
             {{- include "raftkv.commandVariables" (include "raftkv.agentAddresses" .) | nindent 12 }}

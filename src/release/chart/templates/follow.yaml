@@ -37,7 +37,7 @@ containers:
     {{- /* The agent exits when the standby opens, and must not start again then. The shell passes SIGTERM on. */}}
     command: [sh, -c, 'trap "kill \$!; wait; exit" TERM; "$0" "$@" & wait $! && exec sleep infinity', raftkv, follow, run]
     {{- /* The timeout lets the agent wait for the first start of the members, and for a slow source. */}}
-    args: {{ concat (include "raftkv.followArguments" . | splitList "\n") (list "--timeout=120") (.Values.follow.extraArgs | default list) | toJson }}
+    args: {{ include "raftkv.withExtraArgs" (list (append (include "raftkv.followArguments" . | splitList "\n") "--timeout=120") .Values.follow.extraArgs) }}
     {{- include "raftkv.followContainer" . | nindent 4 }}
   {{- /* An agent that fails would kill a takeover in its container, before it reports the outcome. */}}
   - name: takeover

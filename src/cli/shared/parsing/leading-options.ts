@@ -1,4 +1,4 @@
-import { CONNECTION_OPTIONS } from "./connection/connection-options.ts";
+import { CONNECTION_OPTIONS } from "../connection/connection-options.ts";
 
 /**
  * Returns the flags that precede the command name. Only --json and connection flags are allowed there. Returns an empty
