@@ -86,6 +86,7 @@ const PROBLEM_KINDS = {
   certificateExpires: { severity: "warning", title: "Certificate expires" },
   repaired: { severity: "warning", title: "Damage repaired" },
   backupAmbiguous: { severity: "warning", title: "Restore needs a choice" },
+  twoVoters: { severity: "warning", title: "Two voters" },
   upgradeRefuses: { severity: "warning", title: "Not ready for the upgrade" },
   oldClusterVersion: { severity: "warning", title: "Cluster version too old" },
   mixedVersions: { severity: "warning", title: "Mixed versions" },

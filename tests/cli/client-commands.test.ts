@@ -203,6 +203,7 @@ longTest("member add, promote and remove send the server's id and options", asyn
 
 test("replace prints where the old files are", async () => {
   await using frontend = await fakeFrontend({
+    Status: async () => ({ members: MEMBERS }),
     ReplaceServer: async ({ arg }) => ({
       value: encodeWtf8(arg === 1 ? "/state/server_1.replaced-now" : ""),
     }),
@@ -234,6 +235,7 @@ test("transfer-leadership prints the new leader, and fails if that is another se
 
 test("start-server calls its outcome unknown if the frontend has given up waiting", async () => {
   await using frontend = await fakeFrontend({
+    Status: async () => ({ members: MEMBERS }),
     StartServer: async () => ({ error: "server 1 does not answer yet", code: "UNAVAILABLE" }),
   });
   expect(await runCommand(["start-server", "1", "--address", frontend.address])).toMatchObject({
@@ -276,6 +278,7 @@ test("an error of the frontend is printed in its own words, with its code in JSO
   const error = "server 7 is not in the cluster";
   await using frontend = await fakeFrontend(
     {
+      Status: async () => ({ members: MEMBERS }),
       StartServer: async () => ({ error, code: "FAILED_PRECONDITION" }),
     },
     () => Promise.reject(etcdError("request timed out")),

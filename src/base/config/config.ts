@@ -110,15 +110,30 @@ export async function loadConfig(path: string | null): Promise<Config> {
  * wrong cluster.
  */
 export async function loadFrontendPort(): Promise<number> {
-  const sections = (await readConfigFile(null).catch(() => "")).split(/^(?=[ \t]*\[)/m);
-  const text = sections.filter((section) => /^\s*\[\s*FrontEnd\s*\]/i.test(section)).join("");
+  const text = sectionText(await readConfigFile(null).catch(() => ""), "FrontEnd");
   return parseIniSettings(parseIniText(text, DEFAULT_CONFIG_PATH), DEFAULT_CONFIG_PATH).FrontEnd.port;
 }
 
 /** Resolves to whether the working directory has a config.ini that says where a cluster is, and is not another program's. */
 export async function hasOwnConfigFile(): Promise<boolean> {
   const text = await readConfigFile(null).catch(() => "");
-  return /^\s*(\[\s*FrontEnd\s*\]|(base_address|base_port|persistent_state_path)\s*[=:])/im.test(text);
+  const location = /^\s*(?:base_address|base_port|persistent_state_path)\s*[=:]/im;
+  if (location.test(sectionText(text, "Global|Servers"))) return true;
+  // Many programs have a section [frontend] with a port. It is ours only if a frontend could start with the file.
+  if (sectionText(text, "FrontEnd") === "") return false;
+  return loadConfig(null).then(
+    () => true,
+    () => false,
+  );
+}
+
+/** Returns the sections whose names match the regular expression `names`, with their headers. */
+function sectionText(text: string, names: string): string {
+  const header = new RegExp(String.raw`^\s*\[\s*(?:${names})\s*\]`, "i");
+  return text
+    .split(/^(?=[ \t]*\[)/m)
+    .filter((section) => header.test(section))
+    .join("");
 }
 
 async function readConfigFile(path: string | null): Promise<string> {

@@ -69,6 +69,11 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
   readonly usesEtcdctlVariables?: (options: ValuesOf<Options> & CommonFlagValues) => boolean;
   /** The variables that apply if those of etcdctl do not. By default none, so that a command for files calls nothing. */
   readonly otherVariables?: ClusterVariables;
+  /** Rejects with UsageError if the command must not call `target`. */
+  readonly checkBeforeConnecting?: (
+    options: ValuesOf<Options> & CommonFlagValues,
+    target: ConnectionTarget,
+  ) => Promise<void>;
   /**
    * Advice to append to the error if the login fails with "unavailable". A login needs a quorum. A command that itself
    * needs no quorum uses this text to explain how to skip the login.
@@ -83,6 +88,7 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
   defaultTimeoutSeconds,
   usesEtcdctlVariables,
   otherVariables = "none",
+  checkBeforeConnecting,
   loginUnavailableAdvice,
   failureMeansNo = false,
   ...definition
@@ -93,8 +99,10 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
     async run(values) {
       const variables = usesEtcdctlVariables?.(values) === false ? otherVariables : "all";
       const destination = await resolveConnectionTarget(values, variables);
+      await checkBeforeConnecting?.(values, destination);
+      const waitsForStart = "timeout" in values.given && variables !== "none";
       const { tlsFiles } = destination;
-      const connection = await connectAndLogIn(values, destination, loginUnavailableAdvice);
+      const connection = await connectAndLogIn(values, destination, waitsForStart, loginUnavailableAdvice);
       const { address, addresses, dialer } = connection;
       using etcd = new EtcdClient(addresses, values.timeout, dialer);
       using frontend = new FrontendClient(address, values.timeout, dialer);
@@ -108,12 +116,13 @@ export function defineClientCommand<Arguments extends Parameters, Options extend
 async function connectAndLogIn(
   connection: ValuesOf<ConnectionFlagDefinitions> & Pick<CommonFlagValues, "given">,
   target: ConnectionTarget,
+  waitsForStart: boolean,
   withoutLogin: string | undefined,
 ): Promise<Pick<ResolvedConnectionSettings, "address" | "addresses" | "dialer" | "login">> {
   const { addresses: given, loginOptions } = target;
   const plain = createCommandDialer(connection, target);
   const dialer = "timeout" in connection.given ? plain : plain.withElasticTimeouts();
-  const address = await chooseAddress(given, connection.timeout, dialer);
+  const address = await chooseAddress(given, connection.timeout, dialer, waitsForStart);
   const addresses = [...new Set([address, ...given])];
   if (loginOptions === null) return { address, addresses, dialer, login: null };
   try {

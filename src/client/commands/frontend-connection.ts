@@ -53,6 +53,9 @@ function retryModeOf(path: string, request: object): "read" | "write" | null {
 /** Thrown when no address could be connected to, and at least one of the attempts failed in the TLS handshake. */
 export class TlsHandshakeError extends RaftKvError {}
 
+/** Thrown when every address has refused or closed the connection at once, or has no IP address. */
+export class NotListeningError extends RaftKvError {}
+
 /** A CLI command's connection to frontends or members. Its error messages tell the user what happened and what to do. */
 export class FrontendConnection implements Disposable {
   readonly #addresses: readonly string[];
@@ -163,7 +166,9 @@ export class FrontendConnection implements Disposable {
     // An alert carries no details, so add what this process knows about its own certificate.
     const own = cause && this.#dialer.tls?.credentials.certificate;
     const text = [...problems, (own && validityPeriodProblem(own)) || []].flat().join("; ");
-    return new (hasTlsFailed ? TlsHandshakeError : RaftKvError)("unavailable", text, { cause });
+    if (hasTlsFailed) return new TlsHandshakeError("unavailable", text, { cause });
+    const isSilent = failures.some(({ timeoutMs }) => timeoutMs !== null);
+    return new (isSilent ? RaftKvError : NotListeningError)("unavailable", text);
   }
 
   #whyNotConnected({ address, timeoutMs, tlsError }: DialFailure, path: string | null): string {

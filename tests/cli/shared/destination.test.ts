@@ -188,3 +188,22 @@ test("RAFTKV_TLS and RAFTKV_USER reach the cluster of config.ini, and a notice s
     "RAFTKV_TLS names missing, which does not exist",
   );
 });
+
+test.each([
+  "[backend]\nport = 5000\n\n[frontend]\nport = 3000\ntheme = dark",
+  "[backend]\nport = 5000\n[frontend]\nport = 3000",
+  "[frontend]\nport = 3000\ntheme = dark",
+  "[frontend]\nport = ${PORT}",
+  "[frontend]\nenabled",
+  "[modbus]\nbase_address = 0x10\nbase_port = 502",
+])("the config.ini %j of another program does not stop a command that has its address", async (text) => {
+  const files = { "config.ini": text };
+  const at = { ENDPOINTS: "etcd:1" };
+  for (const given of [{}, { endpoints: "etcd:1" }, { address: "etcd:1" }])
+    expect((await resolved(given, at, files)).addresses).toEqual(["etcd:1"]);
+  expect((await resolved({}, { RAFTKV_ADDRESS: "own:1" }, files)).addresses).toEqual(["own:1"]);
+  expect((await resolved({}, { ENDPOINTS: "db7:9001" }, { ...files, ...STATE })).addresses).toEqual([
+    "db7:9001",
+  ]);
+  expect(await resolved({}, {}, files, "none")).toMatchObject(NO_CREDENTIALS);
+});

@@ -14,7 +14,7 @@ import { FrontendClient } from "../../../client/commands/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
-import { memberSelectorReader, resolveServerId } from "../../shared/named-member.ts";
+import { memberSelectorReader, findServerId } from "../../shared/named-member.ts";
 import { verdictResult, type FinishedCommand } from "../../shared/result.ts";
 import { formatBackupSummary, problemLine } from "./status.ts";
 import { mergeArchiveStatuses } from "../../../health/archives.ts";
@@ -23,6 +23,7 @@ import { clientCertificateWarnings } from "./client-certificates.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
 import { probeFormerSourceAddresses } from "../follow/former-source.ts";
 import { peerAccessNotes } from "../../../health/peer-access.ts";
+import { voterLayoutNotes, voterLayoutProblems } from "../../../health/voter-layout.ts";
 import { findUpgradeRefusals } from "./upgrade-refusals.ts";
 import { surveyEndpoints } from "./survey.ts";
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
@@ -39,7 +40,7 @@ export const checkClusterCommand = defineClientCommand({
   summary: "Say what needs attention, or whether a member can be stopped",
   details:
     "Makes a linearizable read at each member, and compares their keys, users and leases. " +
-    "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
+    "Exits with 1 if anything needs attention: alarms, members that are down or behind, a cluster of two voters, slow disks, space, memory, connections, " +
     "certificates, clocks, mixed versions, peer ports that bypass the login, members or frontends of 0.8 that this release would refuse, repairs, a limit that refuses writes, a backup or a standby that is behind, or a source that runs after a takeover. A rate that delays calls is only " +
     "a note, and so is a connected client whose certificate expires. With --stop, exits with 1 if that member should keep running.",
   options: {
@@ -61,8 +62,7 @@ export const checkClusterCommand = defineClientCommand({
     const { address, members, arrivedMs } = mainCluster;
     const flags = connectionFlagsForAdvice(values, address);
     using frontend = new FrontendClient(address, timeout, dialer);
-    if (stop !== null)
-      return await checkSafeToStop(frontend, members, await resolveServerId(frontend, stop), flags);
+    if (stop !== null) return await checkSafeToStop(frontend, members, findServerId(members, stop), flags);
     const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
     const takenOver = members.find(({ server }) => server?.takenOver)?.server?.takenOver;
     const [verdicts, clientNotes, source, upgrade] = await Promise.all([
@@ -79,10 +79,12 @@ export const checkClusterCommand = defineClientCommand({
       ...clusterProblems(members, arrivedMs, verdicts, flags),
       ...frontendProblems,
       ...upgrade.problems,
+      ...voterLayoutProblems(members, flags),
     ];
     return healthReport(members, problems, [
       ...notes,
       ...informationalClusterNotices(members, flags),
+      ...voterLayoutNotes(members, flags),
       ...clientNotes,
       ...source.notes,
       ...peerAccessNotes(members),

@@ -7,6 +7,7 @@ import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, booleanFlag } from "../../shared/command.ts";
+import { refuseOtherClusterInEtcdctlVariables } from "../../shared/connection/etcdctl-variables.ts";
 import { UsageError } from "../../shared/result.ts";
 import { confirmAtTerminal } from "../../shared/terminal.ts";
 import { pluralize } from "../../../base/format.ts";
@@ -32,6 +33,14 @@ export const newClusterCommand = defineClientCommand({
   // ETCDCTL_ENDPOINTS.
   usesEtcdctlVariables: ({ given }) => "endpoints" in given,
   otherVariables: "onlyRaftKv",
+  async checkBeforeConnecting({ erase, "set-aside": setsAside, given }, { addresses }) {
+    if (!erase && !setsAside) return;
+    await refuseOtherClusterInEtcdctlVariables(given);
+    if (addresses.length > 1)
+      throw new UsageError(
+        `this would replace the cluster of any of ${addresses.join(", ")}: give one --address`,
+      );
+  },
   defaultTimeoutSeconds: 20,
   examples: ["new-cluster 3"],
   async run({ servers, erase, "set-aside": setsAside, yes, address, frontend }) {

@@ -1,3 +1,4 @@
+import { nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { booleanFlag } from "../../shared/command.ts";
 import { MEMBER_ARGUMENT } from "../../shared/options.ts";
@@ -16,6 +17,12 @@ export const stopServerCommand = defineClientCommand({
   async run({ id: given, kill, frontend }) {
     const id = await resolveServerId(frontend, given);
     await frontend.call("StopServer", { id, kill });
+    // StopServer also succeeds for an id that no server has. Ask afterwards, because a server may run before it joins.
+    const status = await frontend.call("Status", {}).catch(nullIfRaftKvError);
+    if (status?.members.every((member) => member.id !== id)) {
+      const ids = status.members.map((member) => member.id).join(", ");
+      throw new RaftKvError("invalidArgument", `server ${id} is not a member: use one of the servers ${ids}`);
+    }
     return successResult(`server ${id} is stopped`, { ok: true, id });
   },
 });

@@ -3,7 +3,12 @@ import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
 import { configureLogging } from "../../../base/observability/logger.ts";
 import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { retentionSecondsReader } from "../../shared/values.ts";
-import { STANDBY_AGENT_OPTIONS, createFollowDependencies, SOURCE_CLUSTER_URLS_ARGUMENT } from "./sides.ts";
+import {
+  STANDBY_AGENT_OPTIONS,
+  createFollowDependencies,
+  refuseThirdClusterInEtcdctlVariables,
+  SOURCE_CLUSTER_URLS_ARGUMENT,
+} from "./sides.ts";
 import { StandbyAgent } from "../../../standby/agent.ts";
 import { reloadStandbyFromSource } from "../../../standby/loading.ts";
 import { successResult } from "../../shared/result.ts";
@@ -53,6 +58,7 @@ export const followRunCommand = defineCommand({
     "follow run 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --address 10.0.1.1:2379,10.0.1.2:2379,10.0.1.3:2379",
   ],
   async run(values) {
+    if (values.reload) await refuseThirdClusterInEtcdctlVariables(values);
     configureLogging(values["log-level"]);
     const parts = await createFollowDependencies(values, 1000 * values["compare-every"]);
     await (await parts.createScratchFile()).close();

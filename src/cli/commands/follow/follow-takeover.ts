@@ -26,10 +26,11 @@ import { defineCommand, booleanFlag, option } from "../../shared/command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../../shared/options.ts";
 import { successResult, UsageError, type InterruptibleJob } from "../../shared/result.ts";
 import { confirmInterruptibly, printNotice } from "../../shared/terminal.ts";
-import { verbatimTextReader } from "../../shared/values.ts";
+import { nameListReader } from "../../shared/values.ts";
 import {
   STANDBY_AGENT_OPTIONS,
   createFollowDependencies,
+  refuseThirdClusterInEtcdctlVariables,
   SOURCE_CLUSTER_URLS_ARGUMENT,
   SOURCE_OPTIONS,
   sourceLinkOptionsFromFlags,
@@ -51,7 +52,7 @@ export const followTakeoverCommand = defineCommand({
     abort: booleanFlag("Lift the fence, unless the standby is open already. The source must run"),
     stopped: option(
       "NAMES",
-      verbatimTextReader,
+      nameListReader,
       "Members of the source that you have stopped for good, with commas. It spares the wait for a restart, and covers those that cannot be reached",
     ),
     "source-is-lost": booleanFlag(
@@ -66,6 +67,7 @@ export const followTakeoverCommand = defineCommand({
   async run(values) {
     const modes = ["abort", "stopped", "source-is-lost"].filter((name) => name in values.given);
     if (modes.length > 1) throw new UsageError(`--${modes[0]} and --${modes[1]} exclude each other`);
+    await refuseThirdClusterInEtcdctlVariables(values);
     configureLogging("warn");
     const parts = await createFollowDependencies(values, 0);
     const standby = new StandbyClient(parts);
@@ -74,11 +76,7 @@ export const followTakeoverCommand = defineCommand({
     if (values["source-is-lost"])
       return confirmThenRunJob(await planTakeoverOfLostSource(parts, standby), values.yes);
     await (await parts.createScratchFile()).close();
-    const takeover = new Takeover(
-      parts,
-      standby,
-      values.stopped?.split(",").map((name) => name.trim()) ?? [],
-    );
+    const takeover = new Takeover(parts, standby, values.stopped ?? []);
     return confirmThenRunJob(await takeover.plan(), values.yes, () => takeover[Symbol.dispose]());
   },
 });

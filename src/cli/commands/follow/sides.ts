@@ -20,6 +20,7 @@ import {
 } from "../../shared/client-command.ts";
 import { argument, option, type CommonFlagValues, type ValuesOf } from "../../shared/command.ts";
 import { resolveConnectionTarget, resolveTlsFiles } from "../../shared/connection/destination.ts";
+import { refuseOtherClusterInEtcdctlVariables } from "../../shared/connection/etcdctl-variables.ts";
 import {
   readAccountsToTry,
   askPassword,
@@ -143,6 +144,11 @@ export async function standbyLinkOptionsFromFlags(values: StandbyFlagValues): Pr
   } catch (error) {
     throw error instanceof UsageError ? error : wrapErrorWithClusterName("standby", error);
   }
+}
+
+/** Rejects with UsageError if no flag names the standby, and the ETCDCTL_* variables name neither it nor the source. */
+export function refuseThirdClusterInEtcdctlVariables({ given, source }: SourceFlagValues): Promise<void> {
+  return refuseOtherClusterInEtcdctlVariables(given, dialAddressesReader.read(source) ?? []);
 }
 
 function wrapErrorWithClusterName(name: ClusterLinkOptions["name"], cause: unknown): RaftKvError {

@@ -1,10 +1,11 @@
+import { fstatSync } from "node:fs";
 import { integerReader } from "../../../base/config/value-reader.ts";
 import { nullIfRaftKvError, RaftKvError } from "../../../base/errors.ts";
 import type { EtcdClient } from "../../../client/commands/etcd-client.ts";
 import { MAX_MESSAGE_BYTES } from "../../../net/wire/definition.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
 import { argument, option } from "../../shared/command.ts";
-import { successResult, verdictResult } from "../../shared/result.ts";
+import { successResult, UsageError, verdictResult } from "../../shared/result.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson } from "../../shared/keys.ts";
 import { ttlSecondsReader, utf8TextReader } from "../../shared/values.ts";
 import { putIfRevision } from "./conditional-put.ts";
@@ -12,10 +13,15 @@ import { putIfRevision } from "./conditional-put.ts";
 export const putCommand = defineClientCommand({
   name: "put",
   summary: "Set a key",
-  details: "The command succeeds once the write is on the disks of a majority of the servers.",
+  details:
+    "The command succeeds once the write is on the disks of a majority of the servers.\n\n" +
+    'An empty pipe is refused, because the program that writes to it may have failed. For an empty value, give "".',
   arguments: {
     key: argument(utf8TextReader, "The key"),
-    value: argument(utf8TextReader, 'The value. "-" reads it from stdin, byte for byte'),
+    value: argument(
+      utf8TextReader,
+      'The value. "-" reads it from stdin, byte for byte, with any last newline',
+    ),
   },
   options: {
     ttl: option("TIME", ttlSecondsReader, "Delete the key after this time, unless it is set again"),
@@ -35,7 +41,17 @@ export const putCommand = defineClientCommand({
     "put config - < config.yaml",
     'put -- balance "-5"',
   ],
-  async run({ key: name, value: text, ttl, "if-revision": expected, base64, etcd }) {
+  async run({
+    key: name,
+    value: text,
+    ttl,
+    "if-revision": expected,
+    base64,
+    "password-file": passwordFile,
+    etcd,
+  }) {
+    if (text === "-" && passwordFile === "-")
+      throw new UsageError("VALUE and --password-file cannot both read stdin");
     const key = argumentBytes(name, base64);
     const value = text === "-" ? await readStdin() : Buffer.from(text);
     const lease = ttl === null ? "0" : await grantLease(etcd, ttl);
@@ -73,6 +89,10 @@ async function readStdin(): Promise<Buffer> {
     if (byteLength > MAX_MESSAGE_BYTES) {
       throw new RaftKvError("invalidArgument", `the value on stdin has more than ${MAX_MESSAGE_BYTES} bytes`);
     }
+  }
+  if (byteLength === 0 && !fstatSync(0).isFile()) {
+    const what = 'stdin is empty, so nothing was written. For an empty value, give "" instead of "-"';
+    throw new RaftKvError("invalidArgument", what);
   }
   return Buffer.concat(chunks);
 }

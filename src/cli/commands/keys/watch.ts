@@ -18,7 +18,7 @@ import {
 } from "../../shared/keys.ts";
 import { probeIsMember } from "../../shared/connection/chosen-address.ts";
 import { pipedRow } from "../../shared/table.ts";
-import { silentResult } from "../../shared/result.ts";
+import { silentResult, UsageError } from "../../shared/result.ts";
 import { printData } from "../../shared/terminal.ts";
 import { utf8TextReader } from "../../shared/values.ts";
 import { explainDenial } from "../../../client/commands/denial.ts";
@@ -45,8 +45,8 @@ export const watchCommand = defineClientCommand({
   defaultTimeoutSeconds: 5,
   examples: ["watch greeting", "watch /services/ --prefix --from 100"],
   async run({ key, prefix, from, base64, json, address, addresses, login, timeout, dialer }) {
-    // If the user passes an empty key without --prefix, watch the smallest possible key, "\0".
-    const range = toKeyAndRangeEnd(key === "" && !prefix ? Buffer.of(0) : argumentBytes(key, base64), prefix);
+    if (key === "" && !prefix) throw new UsageError("KEY is empty: with --prefix, that means all keys");
+    const range = toKeyAndRangeEnd(argumentBytes(key, base64), prefix);
     const formatPlain = isTerminal("stdout") ? formatChangeAsTextLine : formatChangeAsPipedRow;
     const format = json ? formatChangeAsJsonLine : formatPlain;
     return {

@@ -3,7 +3,7 @@ import { escapeUnprintable } from "../../../base/observability/printable.ts";
 import type { EtcdPermission } from "../../../client/commands/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { defineClientCommand } from "../../shared/client-command.ts";
-import { argument, booleanFlag, option } from "../../shared/command.ts";
+import { argument, booleanFlag, option, optionalArgument } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToJson, toKeyAndRangeEnd } from "../../shared/keys.ts";
 import { successResult, UsageError } from "../../shared/result.ts";
 import { renderNames, renderTable } from "../../shared/table.ts";
@@ -15,11 +15,12 @@ const ROLE_ARGUMENT = argument(userOrRoleNameReader, "The name of the role");
 const PERMISSION_TYPES = { read: "READ", write: "WRITE", readwrite: "READWRITE" } as const;
 const ACCESS_TEXT = { READ: "read", WRITE: "write", READWRITE: "read and write" } as const;
 
-const KEY_ARGUMENT = argument(utf8TextReader, "The key, or the prefix, or the first key of a range");
+const KEY_ARGUMENT = optionalArgument(utf8TextReader, "The key, or the prefix, or the first key of a range");
 
 const RANGE_OPTIONS = {
   prefix: booleanFlag("All keys that begin with KEY"),
   "range-end": option("KEY", utf8TextReader, "All keys from KEY to the last one before this"),
+  all: booleanFlag("All keys, instead of KEY"),
   ...BASE64_OPTION,
 };
 
@@ -74,8 +75,14 @@ export const roleGrantCommand = defineClientCommand({
   },
   options: RANGE_OPTIONS,
   defaultTimeoutSeconds: 5,
-  examples: ["role grant web readwrite services/web/ --prefix", "role grant web read config"],
+  examples: [
+    "role grant web readwrite services/web/ --prefix",
+    "role grant web read config",
+    "role grant auditor read --all",
+  ],
   async run({ role, access, key, etcd, ...options }) {
+    // An unset shell variable must not give a right to everything.
+    if (key === "") throw new UsageError("KEY must not be empty. For all keys, give --all instead");
     const range = selectedRange(key, options);
     const perm = { permType: PERMISSION_TYPES[access], ...range };
     await etcd.call("Auth/RoleGrantPermission", { name: role, perm });
@@ -120,11 +127,18 @@ type KeyRange = Pick<EtcdPermission, "key" | "range_end">;
 interface RangeOptions {
   readonly prefix: boolean;
   readonly "range-end": string | null;
+  readonly all: boolean;
   readonly base64: boolean;
 }
 
 /** Returns the key range that KEY and the range flags select. Throws UsageError. */
-function selectedRange(text: string, { prefix, "range-end": end, base64 }: RangeOptions): KeyRange {
+function selectedRange(
+  text: string | null,
+  { prefix, "range-end": end, all, base64 }: RangeOptions,
+): KeyRange {
+  if (all && (text ?? end) !== null) throw new UsageError("--all excludes KEY and --range-end");
+  if (all) return selectedRange("", { prefix: true, "range-end": null, all: false, base64 });
+  if (text === null) throw new UsageError("KEY is missing: give a key, a prefix with --prefix, or --all");
   if (prefix && end !== null) throw new UsageError("--prefix and --range-end exclude each other");
   if (text === "" && !prefix) throw new UsageError("KEY must not be empty without --prefix");
   const key = argumentBytes(text, base64);

@@ -11,8 +11,14 @@ export function readAddressVariable(name: string, text: string): readonly string
 }
 
 /** Returns one spelling for localhost, 127.0.0.1 and [::1], on all of which a frontend or a server listens. */
-export function canonicalAddress(address: string): string {
+function canonicalAddress(address: string): string {
   return localhostToIpv4(address).replace(/^\[::1\]:/, "127.0.0.1:");
+}
+
+/** Returns whether two lists, each of one cluster, name the same cluster. */
+export function haveCommonAddress(first: readonly string[], second: readonly string[]): boolean {
+  const named = new Set(first.map(canonicalAddress));
+  return second.some((address) => named.has(canonicalAddress(address)));
 }
 
 /** Returns the first address of `list` that `cluster` lacks, or null. Both are lists with commas. */

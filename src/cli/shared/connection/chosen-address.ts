@@ -4,6 +4,7 @@ import { FrontendConnection } from "../../../client/commands/frontend-connection
 import { isCausedByCertificateRefusal } from "../../../client/core/classify.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import { nativeRpcDescriptor } from "../../../net/rpc-client.ts";
+import { waitUntilStarted } from "./starting-server.ts";
 
 /** The delay between dialing one address and dialing the next. */
 const DIAL_STAGGER_MS = 200;
@@ -14,18 +15,28 @@ const DIAL_STAGGER_MS = 200;
  */
 const MEMBER_PROBE_RPC = nativeRpcDescriptor("KeyValueStore", "Status");
 
-/** Resolves to the first of the addresses that responds. Rejects with RaftKvError. */
+/**
+ * Resolves to the first of the addresses that responds. With `waitsForStart`, closed ports are dialed again until the
+ * timeout. Rejects with RaftKvError.
+ */
 export async function chooseAddress(
   addresses: readonly string[],
   timeoutMs: number,
   dialer: Dialer,
+  waitsForStart: boolean = false,
 ): Promise<string> {
-  if (addresses.length === 1) return addresses.join();
-  let chosen: string | null = null;
+  if (addresses.length === 1) {
+    if (waitsForStart) await waitUntilStarted(addresses.join(), timeoutMs, dialer);
+    return addresses.join();
+  }
+  const choice = new AbortController();
+  const { signal } = choice;
   const attempts = addresses.map(async (address, at) => {
     await Bun.sleep(at * DIAL_STAGGER_MS);
-    if (chosen === null) await probeIsMember(address, timeoutMs, dialer);
-    return (chosen ??= address);
+    if (!signal.aborted && waitsForStart) await waitUntilStarted(address, timeoutMs, dialer, signal);
+    if (!signal.aborted) await probeIsMember(address, timeoutMs, dialer);
+    choice.abort();
+    return address;
   });
   return Promise.any(attempts).catch(({ errors }: AggregateError) => {
     // A refusal outweighs the addresses that are down, because trying again later will not help.

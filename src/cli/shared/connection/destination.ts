@@ -7,12 +7,13 @@ import { existsSync } from "node:fs";
 import { clientTlsFilesIn } from "../../../base/config/tls.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { requireTlsForHttpsUrls, type CommonFlagValues, type RawCommandLineOptions } from "../command.ts";
+import { DEFAULT_ADDRESS } from "../options.ts";
 import type { LoginOptions } from "../password.ts";
 import { UsageError } from "../result.ts";
 import { dialAddressesReader } from "../values.ts";
-import { readAddressVariable } from "./address-lists.ts";
+import { haveCommonAddress, readAddressVariable } from "./address-lists.ts";
 import { resolveEtcdctlVariables, type EtcdctlVariables } from "./etcdctl-variables.ts";
-import { findLocalCluster, localFrontendAddress, namesLocalCluster } from "./local-cluster.ts";
+import { findLocalCluster, localFrontendAddress } from "./local-cluster.ts";
 import { optionsFromRaftKvVariables, raftKvPassword } from "./raftkv-variables.ts";
 
 /** The environment variables that may name a command's cluster. */
@@ -50,7 +51,7 @@ export async function resolveConnectionTarget(
   const endpoints = given["endpoints"] ?? variables.endpoints ?? "";
   const addresses =
     variable === null
-      ? (dialAddressesReader.read(flag ?? endpoints) ?? [await localFrontendAddress()])
+      ? (dialAddressesReader.read(flag ?? endpoints) ?? [await defaultAddress(uses)])
       : readAddressVariable("RAFTKV_ADDRESS", variable);
   const hasEtcdctl = Object.keys(variables).length > 0;
   const options =
@@ -70,11 +71,16 @@ export async function resolveConnectionTarget(
   return { addresses, tlsFiles, loginOptions, usesSecret };
 }
 
+/** A command that reads files, or has its addresses from another flag, must not fail because of config.ini. */
+function defaultAddress(uses: ClusterVariables): Promise<string> {
+  return uses === "none" ? localFrontendAddress().catch(() => DEFAULT_ADDRESS) : localFrontendAddress();
+}
+
 /** Resolves to whether ETCDCTL_ENDPOINTS applies, and names another cluster than the one whose secret is in this directory. */
 async function namesAnotherCluster({ endpoints }: EtcdctlVariables): Promise<boolean> {
   if (endpoints === undefined) return false;
   const local = await findLocalCluster();
-  return local !== null && !namesLocalCluster(dialAddressesReader.read(endpoints) ?? [], local);
+  return local !== null && !haveCommonAddress(dialAddressesReader.read(endpoints) ?? [], local.addresses);
 }
 
 /** Returns the TLS files that the options and variables select; null for plaintext. Throws UsageError. */

@@ -5,8 +5,8 @@
 import type { RawCommandLineOptions } from "../command.ts";
 import { UsageError } from "../result.ts";
 import { printNotice } from "../terminal.ts";
-import { findAddressOutside, readAddressVariable } from "./address-lists.ts";
-import { findLocalCluster, namesLocalCluster } from "./local-cluster.ts";
+import { findAddressOutside, haveCommonAddress, readAddressVariable } from "./address-lists.ts";
+import { findLocalCluster, localFrontendAddress } from "./local-cluster.ts";
 
 const ETCDCTL_OPTION_NAMES = ["endpoints", "cacert", "cert", "key", "user", "password"] as const;
 
@@ -19,10 +19,7 @@ const DEFAULT_ENDPOINT = "127.0.0.1:2379";
  * stderr if they are ignored, or if they choose the address. Rejects with UsageError or RaftKvError.
  */
 export async function resolveEtcdctlVariables(given: RawCommandLineOptions): Promise<EtcdctlVariables> {
-  const entries = ETCDCTL_OPTION_NAMES.map(
-    (name) => [name, process.env[`ETCDCTL_${name.toUpperCase()}`]] as const,
-  );
-  const variables: EtcdctlVariables = Object.fromEntries(entries.filter(([, text]) => text));
+  const variables = readEtcdctlVariables();
   if (variables.endpoints === undefined && process.env["ETCDCTL_DISCOVERY_SRV"]) {
     const why = "ETCDCTL_DISCOVERY_SRV is not supported";
     if ("endpoints" in given) return ignoreWithNotice(why);
@@ -34,13 +31,43 @@ export async function resolveEtcdctlVariables(given: RawCommandLineOptions): Pro
   return other === null ? variables : ignoreWithNotice(`${other} is not in ETCDCTL_ENDPOINTS`);
 }
 
+/**
+ * Guards a command that destroys data and ignores the ETCDCTL_* variables. Rejects with UsageError if it would call the
+ * default address while the variables name another cluster. They may name the one at `harmless`.
+ */
+export async function refuseOtherClusterInEtcdctlVariables(
+  given: RawCommandLineOptions,
+  harmless: readonly string[] = [],
+): Promise<void> {
+  if ("address" in given || "endpoints" in given || process.env["RAFTKV_ADDRESS"]) return;
+  const variables = readEtcdctlVariables();
+  const local = await findLocalCluster();
+  const hasOnlyCredentials = variables.endpoints === undefined && Object.keys(variables).length > 0;
+  const endpoints = hasOnlyCredentials && local === null ? DEFAULT_ENDPOINT : variables.endpoints;
+  if (endpoints === undefined) return;
+  const addresses = readAddressVariable("ETCDCTL_ENDPOINTS", endpoints);
+  const target = await localFrontendAddress();
+  if (haveCommonAddress(addresses, [target, ...(local?.addresses ?? []), ...harmless])) return;
+  throw new UsageError(
+    `the ETCDCTL_ variables name the cluster at ${addresses.join(", ")}, but this command would change the one at ` +
+      `${target}: choose with --address ${addresses.join()} or --address ${target}`,
+  );
+}
+
+function readEtcdctlVariables(): EtcdctlVariables {
+  const entries = ETCDCTL_OPTION_NAMES.map(
+    (name) => [name, process.env[`ETCDCTL_${name.toUpperCase()}`]] as const,
+  );
+  return Object.fromEntries(entries.filter(([, text]) => text));
+}
+
 async function variablesThatNameTheCluster(variables: EtcdctlVariables): Promise<EtcdctlVariables> {
   const local = await findLocalCluster();
   if (local !== null && variables.endpoints === undefined)
     return ignoreWithNotice(`ETCDCTL_ENDPOINTS is not set, and this directory has ${local.file}`);
   const { endpoints = DEFAULT_ENDPOINT } = variables;
   const addresses = readAddressVariable("ETCDCTL_ENDPOINTS", endpoints);
-  if (local !== null && !namesLocalCluster(addresses, local)) {
+  if (local !== null && !haveCommonAddress(addresses, local.addresses)) {
     throw new UsageError(
       `ETCDCTL_ENDPOINTS names the cluster at ${addresses.join(", ")}, but ${local.file} in this directory names ` +
         `the one at ${local.frontendAddress}: choose with --endpoints "$ETCDCTL_ENDPOINTS" or --address ${local.frontendAddress}`,

@@ -13,7 +13,7 @@ import {
 import { formatAddress } from "../../../base/config/peers.ts";
 import type { Member } from "../../../engine/raft/entry.ts";
 import { serverIdOfStateFile } from "../../../engine/storage/server-files.ts";
-import { canonicalAddress } from "./address-lists.ts";
+import { DEFAULT_ADDRESS } from "../options.ts";
 
 export interface LocalCluster {
   /** The file or directory that names the cluster. */
@@ -28,12 +28,14 @@ export async function localFrontendAddress(): Promise<string> {
   return `127.0.0.1:${await loadFrontendPort()}`;
 }
 
-/** Resolves to the cluster of config.ini or the state directory; null if there is neither. Rejects with RaftKvError. */
+/** Resolves to the cluster of config.ini or the state directory; null if there is neither. */
 export async function findLocalCluster(): Promise<LocalCluster | null> {
   const config = await loadConfig(null).catch(() => defaultConfig());
   const hasConfig = await hasOwnConfigFile();
   if (!hasConfig && !existsSync(config.stateDirectory)) return null;
-  const frontendAddress = await localFrontendAddress();
+  const frontendAddress = hasConfig
+    ? await localFrontendAddress().catch(() => DEFAULT_ADDRESS)
+    : DEFAULT_ADDRESS;
   return {
     file: hasConfig ? "config.ini" : config.stateDirectory,
     frontendAddress,
@@ -44,12 +46,6 @@ export async function findLocalCluster(): Promise<LocalCluster | null> {
       ...(await recordedMemberAddresses(config)),
     ],
   };
-}
-
-/** Returns whether a list of one cluster's addresses names the local cluster. */
-export function namesLocalCluster(addresses: readonly string[], local: LocalCluster): boolean {
-  const named = new Set(addresses.map(canonicalAddress));
-  return local.addresses.some((address) => named.has(canonicalAddress(address)));
 }
 
 /** Resolves to the members' addresses in the state files. Unreadable files add none. */

@@ -84,12 +84,7 @@ function parseLines(text: Buffer): readonly object[] {
 }
 
 longTest("I1: get prints exactly the bytes that put has read from stdin", async () => {
-  for (const value of [
-    Buffer.of(0xff, 0, 0x0a),
-    Buffer.of(0xff),
-    Buffer.of(),
-    Buffer.alloc(1 << 20, "ü\n"),
-  ]) {
+  for (const value of [Buffer.of(0xff, 0, 0x0a), Buffer.of(0xff), Buffer.alloc(1 << 20, "ü\n")]) {
     expect(await start(["put", "copy", "-"], [], value).end()).toMatchObject({ exitCode: 0 });
     using etcd = new EtcdClient(cluster.frontendAddress, 60_000);
     const { kvs } = await etcd.call("KV/Range", { key: Buffer.from("copy") });

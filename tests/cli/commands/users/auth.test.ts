@@ -166,7 +166,7 @@ longTest("role get lists the rights that were granted, and role revoke takes the
   await runAsRoot("role add keys");
   const ranges = ["a --range-end c", "b", "d --prefix", "YQD/ --base64"];
   for (const range of ranges) await runAsRoot(`role grant keys read ${range}`);
-  expect(await runAsRoot("role grant keys write  --prefix")).toBe("the role keys may write all keys");
+  expect(await runAsRoot("role grant keys write --all")).toBe("the role keys may write all keys");
   expect(await runAsRoot("role get keys")).toBe(
     [
       "MAY    KEYS",
