@@ -3,6 +3,7 @@ import * as grpc from "@grpc/grpc-js";
 import { expect, test } from "bun:test";
 import { FailoverConnection } from "../../src/client/core/connection.ts";
 import { RPCS } from "../../src/client/core/rpcs.ts";
+import { openPlaintextSocket } from "../../src/net/grpc/client/client-socket.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { FAR_BEHIND_ERROR_TEXT } from "../../src/net/wire/etcd-errors.ts";
 import type { SimMachine } from "../../src/sim/lifecycle/machine.ts";
@@ -103,6 +104,32 @@ test("L8: a follower that cannot keep up refuses a read after 2 s, then all call
     const refused = await site.callEtcdApi(leader, etcdRequest("KV/Range", [1, "refused"]));
     expect(typeof refused === "string" ? refused : refused.integerField(4)).toBe(0);
   }));
+
+longTest("L8: the probes of a follower that refuses its clients fail at once, and say why", () =>
+  withLaggingFollower(async ({ site, leader, follower, setLink }) => {
+    const probe = async ({ address }: SimMachine, path: string): Promise<readonly [string, number]> => {
+      const beganAtMs = site.clock.nowMs();
+      const socket = openPlaintextSocket(address);
+      let response = "";
+      socket.on("data", (bytes: Buffer) => (response += bytes.toString()));
+      socket.write(Buffer.from(`GET ${path} HTTP/1.0\r\nhost: localhost\r\n\r\n`));
+      await new Promise((resolve) => socket.on("end", resolve));
+      socket.destroy();
+      return [response, Math.floor((site.clock.nowMs() - beganAtMs) / 1000)];
+    };
+    const refusal = expect.stringMatching(new RegExp(`^HTTP/1.1 503.*${REFUSAL}`, "s"));
+    const success = expect.stringMatching(/^HTTP\/1.1 200/);
+    expect(await probe(follower, "/readyz")).toEqual([refusal, 2]);
+    for (const path of ["/readyz", "/health"]) expect(await probe(follower, path)).toEqual([refusal, 0]);
+    for (const path of ["/livez", "/health?serializable=true"])
+      expect(await probe(follower, path)).toEqual([success, 0]);
+    expect(await probe(leader, "/readyz")).toEqual([success, 0]);
+
+    setLink(1 << 20, 1);
+    await site.sleep(1000);
+    expect(await probe(follower, "/readyz")).toEqual([success, 0]);
+  }),
+);
 
 longTest("L8: a write that was sent keeps waiting, and shows the lag to later ones", () =>
   withLaggingFollower(async ({ site, setLink, call }) => {

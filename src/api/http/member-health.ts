@@ -7,6 +7,7 @@ import { pause, raceTimer, type Clock } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { RepairTracker } from "../../engine/node/repair/repairs.ts";
 import { serverProblems, type ServerHealth } from "../../health/problems.ts";
+import { FAR_BEHIND_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
 import type { HealthSource } from "./probes.ts";
 import { standbyState } from "../native/standby-service.ts";
@@ -74,6 +75,7 @@ function standbyFields(standby: StandbyState): Pick<ServerHealth, "standby" | "t
 export function memberHealthSource(node: Node, health: () => ServerHealth, clock: Clock): HealthSource {
   const read = async (endMs: number): Promise<string | null> => {
     for (; clock.nowMs() < endMs; await pause(clock, READ_RETRY_DELAY_MS)) {
+      if (node.followerLag.isFarBehind()) return `etcdserver: ${FAR_BEHIND_ERROR_TEXT}`;
       const { kind } = await node.awaitLinearizableRead();
       if (kind === "ready") return null;
       if (kind === "stopping") return "etcdserver: server stopped";
