@@ -183,7 +183,10 @@ withNamespaces.longTest.each([
         await untilPrints(cluster, address, "put k v", "OK");
       }
     }
-    await untilPrints(cluster, address, "check", "Nothing needs attention");
+    await waitFor("check reports only that there are two voters", async () => {
+      const { problems } = JSON.parse((await cluster.run("check", "--json", "--address", address)).stdout);
+      return problems.length === 1 && problems[0].kind === "twoVoters";
+    });
     expect(await run(cluster, address, "check")).not.toContain("Raft messages");
   },
 );
