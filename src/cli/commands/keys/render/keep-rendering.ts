@@ -2,7 +2,9 @@
 import { backoffMs, type Backoff } from "../../../../base/backoff.ts";
 import { describeError } from "../../../../base/errors.ts";
 import { raceAgainstDeadline, sleep } from "../../../../client/core/budget.ts";
-import { hasCode } from "../../../../client/core/errors.ts";
+import type { CliCommand } from "../../../shared/command.ts";
+import { exitCodeOf } from "../../../shared/process/exit-codes.ts";
+import { EXIT_CODE } from "../../../shared/result.ts";
 import { printNotice } from "../../../shared/terminal.ts";
 import type { MirroredPrefixes } from "./mirrored-prefixes.ts";
 
@@ -11,10 +13,13 @@ const RETRY_BACKOFF: Backoff = { firstMs: 1000, maxMs: 60_000 };
 const REOPEN_AFTER_MS = 1000;
 /** Without a change of the keys, the file is compared this often, in case somebody has edited or deleted it. */
 const RECHECK_INTERVAL_MS = 60_000;
+const OUTAGE = "the cluster does not answer";
+const NEW_CLUSTER =
+  "a new cluster without the keys has answered. If it is meant to replace yours, restart this command";
 
 export interface Rendering {
   readonly file: string;
-  /** Rejects with KvError. */
+  /** Rejects with RaftKvError. */
   open(): Promise<MirroredPrefixes>;
   /** Rejects with an error that says what has become of the file. */
   update(prefixes: MirroredPrefixes): Promise<void>;
@@ -33,13 +38,36 @@ export async function keepRendering(rendering: Rendering, signal: AbortSignal): 
     if (error !== undefined && error.code !== "clusterChanged") throw error;
     const failure = prefixes.isInTouch
       ? await rendering.update(prefixes).then(() => null, describeError)
-      : problems.outageText(error);
+      : problems.outageText(error === undefined ? OUTAGE : NEW_CLUSTER);
     if (signal.aborted) return;
     await problems.report(failure);
     failures = failure === null ? 0 : failures + 1;
     const deadline = performance.now() + (backoffMs(RETRY_BACKOFF, failures) || RECHECK_INTERVAL_MS);
     await raceAgainstDeadline(change.promise, { deadline, signal });
   }
+}
+
+/**
+ * Returns a command that waits for the cluster if it has --watch. With several addresses or a login, a command calls
+ * the cluster before its job begins.
+ */
+export function waitingForCluster(command: CliCommand): CliCommand {
+  return {
+    ...command,
+    async run(args) {
+      const watches = args.some((word) => /^--watch(?!=false)/.test(word));
+      for (let hasWarned = false; ; hasWarned = true) {
+        const result = await command.run(args);
+        if (!watches || result.kind !== "done" || result.exitCode !== EXIT_CODE.outage) {
+          if (hasWarned) await printNotice("the cluster answers again");
+          return result;
+        }
+        if (!hasWarned)
+          await printNotice(`warning: ${OUTAGE}: ${result.output.stderr?.replace(/^raftkv: /, "")}`);
+        await Bun.sleep(REOPEN_AFTER_MS);
+      }
+    },
+  };
 }
 
 /** Waits for a cluster that is not up yet, as after a power failure. Resolves to null if the signal aborts. */
@@ -53,8 +81,8 @@ async function openPatiently(
       return await rendering.open();
     } catch (error) {
       if (signal.aborted) break;
-      if (!hasCode(error, "unavailable", "overloaded")) throw error;
-      await problems.report(problems.outageText());
+      if (exitCodeOf(error) !== EXIT_CODE.outage) throw error;
+      await problems.report(problems.outageText(`${OUTAGE}: ${describeError(error)}`));
       await sleep(REOPEN_AFTER_MS, { signal });
     }
   }
@@ -69,8 +97,8 @@ class ProblemNotices {
     this.#file = file;
   }
 
-  outageText(cause?: Error): string {
-    return `${this.#file} stays as it is: ${cause?.message ?? "the cluster does not answer"}`;
+  outageText(cause: string): string {
+    return `${this.#file} stays as it is: ${cause}`;
   }
 
   /** Prints a problem that is new, or that the last one has ended. */

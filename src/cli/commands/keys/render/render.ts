@@ -8,12 +8,13 @@ import { silentResult, successResult, UsageError, type FinishedCommand } from ".
 import { print, printData } from "../../../shared/terminal.ts";
 import { filePathReader, nameListReader, utf8TextReader } from "../../../shared/values.ts";
 import { isStdout } from "../../files/backup-output.ts";
-import { keepRendering } from "./keep-rendering.ts";
+import { keepRendering, waitingForCluster } from "./keep-rendering.ts";
 import { MirroredPrefixes, type KeysAtRevision } from "./mirrored-prefixes.ts";
 import { reloadIfDue, replaceIfDifferent, type RenderedFile } from "./rendered-file.ts";
+import { isSingleCommand, usesPath } from "./shell-line.ts";
 import type { Template } from "./template.ts";
 
-export const renderCommand = defineClientCommand({
+const command = defineClientCommand({
   name: "render",
   summary: "Write a file from a template and keys, for a program that has no client",
   details:
@@ -32,7 +33,7 @@ export const renderCommand = defineClientCommand({
     check: option(
       "COMMAND",
       utf8TextReader,
-      "A shell command that must accept the new file. Its path is $1, or else the last argument",
+      "A shell command that must accept the new file. Its path is $1, or else the last argument of a single command",
     ),
     reload: option("COMMAND", utf8TextReader, "A shell command to run after the file has changed"),
   },
@@ -46,6 +47,10 @@ export const renderCommand = defineClientCommand({
       throw new UsageError("--prefix is missing: name the keys that the template uses, as in --prefix /app/");
     if (isStdout(file) && (watch || json || check !== null || reload !== null))
       throw new UsageError("--watch, --check, --reload and --json need a FILE, not stdout");
+    if (check !== null && !usesPath(check) && !isSingleCommand(check))
+      throw new UsageError(
+        `--check has several commands or a comment: write "$1" where the new file belongs, as in 'nginx -t -c "$1" && echo ok'`,
+      );
     if ((await realpath(path)) === (await realpath(file).catch(() => null)))
       throw new UsageError("FILE is the template: choose another name");
     const template = await readTemplate(path, prefixes);
@@ -55,8 +60,14 @@ export const renderCommand = defineClientCommand({
       ...(watch && { keepsExitCodeAfterSignal: true }),
       async run(signal) {
         using frontend = new FrontendConnection(connection.addresses, connection.timeout, connection.dialer);
-        const open = (): Promise<MirroredPrefixes> =>
-          MirroredPrefixes.open(frontend.getFailoverConnection(connection.login), prefixes, signal);
+        const open = async (): Promise<MirroredPrefixes> => {
+          await frontend.connect();
+          return MirroredPrefixes.open(
+            frontend.getFailoverConnection(connection.login),
+            prefixes,
+            signal,
+          ).catch((error: unknown) => frontend.rethrowAsRaftKvError(error));
+        };
         const update = async (mirrored: MirroredPrefixes): Promise<void> => {
           const outcome = await updateFile(target, template, await mirrored.read(), signal);
           if (outcome.changed || outcome.reloaded) await print(resultOf(outcome).output, json);
@@ -66,7 +77,6 @@ export const renderCommand = defineClientCommand({
             await keepRendering({ file, open, update }, signal);
             return silentResult(0);
           }
-          await frontend.connect();
           await using mirrored = await open();
           const read = await mirrored.read();
           if (!isStdout(file)) return resultOf(await updateFile(target, template, read, signal));
@@ -79,6 +89,8 @@ export const renderCommand = defineClientCommand({
     };
   },
 });
+
+export const renderCommand = waitingForCluster(command);
 
 interface Outcome {
   readonly file: string;

@@ -1,16 +1,21 @@
 /** Replaces the file that `raftkv render` writes: it checks the new one, renames it, and reloads the program that reads it. */
 import { randomUUID } from "node:crypto";
 import { existsSync } from "node:fs";
-import { chmod, chown, readFile, readlink, realpath, rm, stat } from "node:fs/promises";
+import { chmod, chown, readdir, readFile, readlink, realpath, rm, stat } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { writeOutputFile } from "../../../../backup/output-file.ts";
 import { errnoOf, RaftKvError } from "../../../../base/errors.ts";
 import { raceAgainstDeadline } from "../../../../client/core/budget.ts";
 import { OsFileSystem } from "../../../../engine/storage/fs/os-file-system.ts";
 import { startShellCommand, startUserProgram } from "../../../shared/process/user-program.ts";
+import { CommandProcesses } from "../lock/command-processes.ts";
+import { usesPath } from "./shell-line.ts";
 
 /** A command that hangs would stop all later changes in silence. */
 const COMMAND_TIMEOUT_MINUTES = 5;
+/** A younger draft may belong to another render of the same file, whose check still runs. */
+const MAX_DRAFT_AGE_MS = 2 * COMMAND_TIMEOUT_MINUTES * 60_000;
+const DRAFT_NAME_PATTERN = /^\.raftkv-[\da-f]{8}\.(.*)/s;
 
 export interface RenderedFile {
   readonly file: string;
@@ -26,10 +31,11 @@ export async function replaceIfDifferent(
   signal: AbortSignal,
 ): Promise<boolean> {
   const path = await targetOf(file);
+  await removeAbandonedDrafts(path).catch(() => {});
   const old = await stat(path).catch(nullIfMissing);
   if (old?.isFile() === true && content.equals(await readFile(path))) return false;
   // A pattern such as conf.d/* skips a hidden file, and some checkers go by the extension.
-  const draft = join(dirname(path), `.${randomUUID().slice(0, 8)}.${basename(path)}`);
+  const draft = join(dirname(path), `.raftkv-${randomUUID().slice(0, 8)}.${basename(path)}`);
   const beforeReplacing = async (): Promise<void> => {
     if (old !== null) {
       await chown(draft, old.uid, old.gid).catch((cause: unknown) => {
@@ -42,6 +48,15 @@ export async function replaceIfDifferent(
   };
   await writeOutputFile(new OsFileSystem(), path, [content], beforeReplacing, draft);
   return true;
+}
+
+/** Removes the drafts that killed commands have left beside the file. */
+async function removeAbandonedDrafts(path: string): Promise<void> {
+  for (const name of await readdir(dirname(path))) {
+    if (DRAFT_NAME_PATTERN.exec(name)?.[1] !== basename(path)) continue;
+    const draft = join(dirname(path), name);
+    if (Date.now() - (await stat(draft)).mtimeMs > MAX_DRAFT_AGE_MS) await rm(draft);
+  }
 }
 
 /** Runs the reload if the file has changed since the last one that succeeded, also in an earlier process. */
@@ -78,14 +93,21 @@ async function runCommand(
   path: string,
   signal: AbortSignal,
 ): Promise<void> {
-  const stdio = ["ignore", 2, 2] as const;
+  const markerVariable = `RAFTKV_RENDER_${randomUUID().slice(0, 8)}`;
+  const options = {
+    stdio: ["ignore", 2, 2],
+    variables: flag === "--check" ? { [markerVariable]: "1" } : {},
+  } as const;
   // Without the path, a check would test the old file.
-  const child = /\$\{?1/.test(command)
-    ? startUserProgram(["/bin/sh", "-c", command, "sh", path], { stdio })
-    : startShellCommand(command.trimEnd(), { stdio, args: flag === "--check" ? [path] : [] });
+  const child = usesPath(command)
+    ? startUserProgram(["/bin/sh", "-c", command, "sh", path], options)
+    : startShellCommand(command.trimEnd(), { ...options, args: flag === "--check" ? [path] : [] });
   const deadline = performance.now() + COMMAND_TIMEOUT_MINUTES * 60_000;
   const exitCode = await raceAgainstDeadline(child.exited, { deadline, signal });
   if (exitCode === 0) return;
+  // A reload may have started the service, so its descendants stay.
+  if (flag === "--check" && exitCode === undefined)
+    new CommandProcesses(markerVariable, () => [child.pid]).kill();
   child.kill("SIGKILL");
   const unfinished = signal.aborted
     ? "was interrupted"

@@ -1,7 +1,8 @@
 /** `raftkv render` with a real member. */
 import { expect } from "bun:test";
-import { chmod, chown, lstat, mkdtemp, readdir, stat, symlink } from "node:fs/promises";
+import { chmod, chown, lstat, mkdtemp, readdir, stat, symlink, utimes } from "node:fs/promises";
 import { connect } from "../../../../../src/client/sdk/index.ts";
+import { listProcesses } from "../../../../../src/cli/commands/keys/lock/process-table.ts";
 import { Deployment } from "../../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../../harness/programs.ts";
 import { waitFor } from "../../../../harness/waiting.ts";
@@ -130,4 +131,63 @@ longTest("--watch outlasts an outage at its start and later, and a missing key",
   await waitFor("the put", () => it.kv.put("/a/x", "2"));
   await waitFor("the new file", async () => (await it.text()) === "2");
   expect((await render.stop("SIGTERM")).code).toBe(0);
+});
+
+longTest("a check that could pass without the new file is refused", async () => {
+  await using it = await start();
+  await it.kv.put("/a/x", "bad");
+  await Bun.write(it.file, "good");
+  for (const [check, code] of [
+    ["true && echo ok", 2],
+    ["cat | tee log", 2],
+    [`awk '$1 != "good" { exit 1 }'`, 6],
+    ['grep -q good "$1" || exit 1', 6],
+  ] as const) {
+    expect({ check, code: (await it.render("--check", check)).code }).toEqual({ check, code });
+    expect(await it.text()).toBe("good");
+  }
+});
+
+longTest("the draft of a killed command is removed when no check can use it any more", async () => {
+  await using it = await start();
+  await it.kv.put("/a/x", "1");
+  await it.render("--check", 'kill -9 $PPID; cat "$1"');
+  const [draft = ""] = await readdir(it.directory);
+  await it.render();
+  expect((await readdir(it.directory)).toSorted()).toEqual([draft, "out.conf"]);
+  await Bun.write(`${it.directory}/.20270109.out.conf`, "a copy that the user has made");
+  for (const name of await readdir(it.directory)) await utimes(`${it.directory}/${name}`, 0, 0);
+  await it.render();
+  expect((await readdir(it.directory)).toSorted()).toEqual([".20270109.out.conf", "out.conf"]);
+});
+
+longTest("an interrupted check leaves no process", async () => {
+  await using it = await start();
+  await it.kv.put("/a/x", "1");
+  const render = it.watch("--check", `sh -c 'echo $$ > pid; exec sleep 100' >/dev/null 2>&1; cat "$1"`);
+  const pid = async () => Number(await Bun.file(`${it.cluster.directory}/pid`).text());
+  await waitFor("the check runs", async () => (await pid()) > 0);
+  const sleeper = await pid();
+  await render.stop("SIGTERM");
+  await waitFor("the check has ended", () => listProcesses().every((each) => each.pid !== sleeper));
+});
+
+longTest("--watch waits for the cluster also with several addresses, and with a login", async () => {
+  await using it = await start();
+  await it.kv.put("/a/x", "1");
+  await it.cluster.kill([0]);
+  const renders = [it.watch("--address", it.cluster.clientAddress(1)), it.watch("--user", "app:secret")];
+  for (const render of renders)
+    await waitFor("the warning", () => render.output().includes("warning: the cluster does not answer"));
+  await it.cluster.start(0);
+  await waitFor("the put", () => it.kv.put("/a/x", "2"));
+  await waitFor("the file", async () => (await it.text()) === "2");
+  for (const render of renders) await waitFor("it runs", () => render.output().includes("answers again"));
+});
+
+longTest("--watch says why it cannot connect", async () => {
+  await using it = await start();
+  await it.cluster.kill([0]);
+  const render = it.watch();
+  await waitFor("the address is named", () => render.output().includes(it.cluster.clientAddress(0)));
 });
