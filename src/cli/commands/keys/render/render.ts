@@ -131,7 +131,10 @@ async function readTemplate(path: string, prefixes: readonly string[]): Promise<
 
 function decodeTemplate(path: string, bytes: Buffer): string {
   try {
-    return new TextDecoder(getBOMEncoding(bytes) ?? "utf-8", { fatal: true }).decode(bytes);
+    const text = new TextDecoder(getBOMEncoding(bytes) ?? "utf-8", { fatal: true }).decode(bytes);
+    // UTF-16 without a byte order mark would pass as a template without any tag.
+    if (text.includes("\0")) throw new Error("it has a NUL byte");
+    return text;
   } catch (cause) {
     throw new RaftKvError("invalidArgument", `${path} is not text in UTF-8: save it as UTF-8`, { cause });
   }

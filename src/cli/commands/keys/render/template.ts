@@ -1,6 +1,6 @@
 /** Fills a Liquid template from keys. A template can neither run code nor read files, and a value is never parsed as a template. */
 import { isUtf8 } from "node:buffer";
-import { Liquid, type Template as ParsedPart } from "liquidjs";
+import { ForTag, Liquid, type Template as ParsedPart } from "liquidjs";
 import { describeError, RaftKvError } from "../../../../base/errors.ts";
 import { shellEscape } from "../../../../health/command-text.ts";
 
@@ -39,6 +39,7 @@ export class Template {
     };
     for (const [filterName, filter] of Object.entries(filters))
       this.#liquid.registerFilter(filterName, filter);
+    this.#liquid.registerTag("for", ForTagWithoutFilters);
     this.#parts = this.#namingErrors(() => this.#liquid.parse(text));
   }
 
@@ -90,12 +91,23 @@ export class Template {
   }
 }
 
+/** Liquid ignores a filter in a for tag, so the loop would silently run over something else. */
+class ForTagWithoutFilters extends ForTag {
+  constructor(...parameters: ConstructorParameters<typeof ForTag>) {
+    if (parameters[0].args.replaceAll(/"[^"]*"|'[^']*'/g, "").includes("|"))
+      throw new Error(
+        'a for loop takes no filter: first write {% assign all = "/prefix/" | list %}, then {% for each in all %}',
+      );
+    super(...parameters);
+  }
+}
+
 function textOf(key: string, value: Uint8Array): string {
   if (!isUtf8(value)) throw new Error(`the value of ${JSON.stringify(key)} is not UTF-8`);
   return Buffer.from(value).toString();
 }
 
-/** A number that JavaScript would print differently, such as 1.10 or an id of 19 digits, keeps its text. */
+/** A number that JavaScript would print differently, such as 1.10 or an id of 19 digits, keeps its text. It compares as a number. */
 class ExactNumber {
   readonly #text: string;
 
@@ -109,6 +121,34 @@ class ExactNumber {
 
   toJSON(): unknown {
     return JSON.rawJSON(this.#text);
+  }
+
+  valueOf(): number {
+    return Number(this.#text);
+  }
+
+  // Liquid calls `equals` only on an object that has all five of these methods.
+  equals(other: unknown): boolean {
+    if (typeof other !== "number" && !(other instanceof ExactNumber)) return false;
+    // Two long ids can round to the same number.
+    if (Math.abs(Number(this)) > Number.MAX_SAFE_INTEGER) return String(other) === this.#text;
+    return Number(this) === Number(other);
+  }
+
+  gt(other: unknown): boolean {
+    return Number(this) > Number(other);
+  }
+
+  geq(other: unknown): boolean {
+    return Number(this) >= Number(other);
+  }
+
+  lt(other: unknown): boolean {
+    return Number(this) < Number(other);
+  }
+
+  leq(other: unknown): boolean {
+    return Number(this) <= Number(other);
   }
 }
 

@@ -83,8 +83,10 @@ longTest("a template in UTF-16 renders, and neither it nor a device is replaced"
   expect(await it.renderTo("-")).toMatchObject({ code: 0, stdout: "é1" });
   expect((await it.renderTo("./template")).stderr).toContain("FILE is the template");
   expect((await it.renderTo(it.directory)).stderr).toContain("not a regular file");
-  await Bun.write(`${it.cluster.directory}/template`, Buffer.from("é", "latin1"));
-  expect((await it.renderTo("-")).stderr).toContain("not text in UTF-8");
+  for (const bytes of [Buffer.from("é", "latin1"), Buffer.from("{{ 1 }}", "utf16le")]) {
+    await Bun.write(`${it.cluster.directory}/template`, bytes);
+    expect((await it.renderTo("-")).stderr).toContain("not text in UTF-8");
+  }
 });
 
 longTest(

@@ -24,6 +24,22 @@ test.each<[string, Record<string, string | Buffer>, string]>([
     { "/a/x": '{"id":9007199254740993,"v":1.10,"n":2}' },
     '9007199254740993 3 {"id":9007199254740993,"v":1.10,"n":2}',
   ],
+  [
+    '{% assign l = "/a/x" | key | parse_json %}{{ l | sort | join: " " }}',
+    { "/a/x": "[10.0, 2.50, 1]" },
+    "1 2.50 10.0",
+  ],
+  [
+    '{% assign l = "/a/x" | key | parse_json %}{% for n in l %}{% if n == 1 %}={% elsif n > l[0] %}>{% else %}<{% endif %}{% endfor %}',
+    { "/a/x": "[2.0, 1.0, 1e0, 10.0, 0.50]" },
+    "<==><",
+  ],
+  [
+    '{% assign l = "/a/x" | key | parse_json %}{% for n in l %}{% if n == l[0] %}={% else %}!{% endif %}{% endfor %}',
+    { "/a/x": "[12345678901234567891, 12345678901234567891, 12345678901234567892]" },
+    "==!",
+  ],
+  ['{% for each in "a|b" %}{{ each }}{% endfor %}', {}, "a|b"],
 ])("%j renders", (text, keys, expected) => {
   expect(render(text, keys)).toBe(expected);
 });
@@ -35,6 +51,12 @@ test.each<[string, Record<string, string | Buffer>, string]>([
   ['{{ "/a/x" | key }}', { "/a/x": Buffer.of(0xff) }, "is not UTF-8"],
   [`${LOOP}{{ each.name }}{% endfor %}`, { "/a/\udcff": "" }, "is not UTF-8"],
   ['{{ "/a/x" | key | shell }}', { "/a/x": "a\0b" }, "NUL"],
+  ['{% for each in "/a/" | list %}{{ each }}{% endfor %}', {}, "a for loop takes no filter"],
+  [
+    '{% assign all = "/a/" | list %}{% for each in all | where: "value", "up" %}{% endfor %}',
+    {},
+    "a for loop takes no filter",
+  ],
   ["{{ port }}", {}, "undefined variable: port"],
   ['{{ "x" | shel }}', {}, "undefined filter: shel"],
   ["{% if true %}", {}, "not closed"],
