@@ -126,7 +126,14 @@ function resultOf(outcome: Outcome): FinishedCommand {
 async function readTemplate(path: string, prefixes: readonly string[]): Promise<Template> {
   // The template library is loaded only by this command.
   const { Template } = await import("./template.ts");
-  return new Template(path, decodeTemplate(path, await readFile(path)), prefixes);
+  const text = decodeTemplate(path, await readFile(path));
+  // With swapped arguments, the rendered file would overwrite its template.
+  if (!/\{[{%]/.test(text))
+    throw new RaftKvError(
+      "invalidArgument",
+      `${path} uses no key: give the template first, and then the file to write`,
+    );
+  return new Template(path, text, prefixes);
 }
 
 function decodeTemplate(path: string, bytes: Buffer): string {

@@ -193,3 +193,12 @@ longTest("--watch says why it cannot connect", async () => {
   const render = it.watch();
   await waitFor("the address is named", () => render.output().includes(it.cluster.clientAddress(0)));
 });
+
+longTest("an empty template, or swapped arguments, replace no file", async () => {
+  for (const template of ["", "port 80;\n"]) {
+    await using it = await start(template);
+    await Bun.write(it.file, 'port {{ "/a/x" | key }};\n');
+    expect(await it.render()).toMatchObject({ code: 6, stderr: expect.stringContaining("uses no key") });
+    expect(await it.text()).toBe('port {{ "/a/x" | key }};\n');
+  }
+});
