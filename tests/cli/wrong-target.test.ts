@@ -84,11 +84,17 @@ test.each([
   [["put", "k", "v", "--ttl", "1m", "--ttl", "1h"], "--ttl is given more than once"],
   [["member", "remove", ""], "ID must be"],
   [["compact", "", "--yes"], "POINT must be"],
-  [["new-cluster", "1", "--erase", "--address", "127.0.0.1:1"], "give one --address"],
+  [["new-cluster", "1", "--erase", "--address", "127.0.0.1:1"], "more than once"],
 ])("%j is a usage error", async (args, error) => {
   await using cluster = await clusterNamed("a");
   const { exitCode, output } = await runCommand([...args, "--address", cluster.address]);
   expect([exitCode, output.stderr]).toEqual([2, expect.stringContaining(error)]);
+});
+
+test("a cluster is replaced only at a single address", async () => {
+  expect(
+    await failureLine(["new-cluster", "1", "--erase", "--address", "127.0.0.1:1,127.0.0.1:2"]),
+  ).toContain("give one --address");
 });
 
 longTest(

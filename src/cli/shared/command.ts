@@ -149,7 +149,7 @@ export function option<T>(
 }
 
 /** Joins lists with commas into one, in which each item appears once. */
-export function joinLists(lists: readonly string[]): string {
+function joinLists(lists: readonly string[]): string {
   return [...new Set(lists.flatMap((list) => list.split(",")))].join();
 }
 

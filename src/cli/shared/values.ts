@@ -166,7 +166,8 @@ function addressesReader<T>(expected: string, parse: (text: string) => T | null)
 /** An address to connect to: "host:port". */
 export const dialAddressReader = addressReader(ADDRESS_SYNTAX_HINT, parseAddress);
 
-export const dialAddressesReader = addressesReader(
+/** Repeated values are not joined, because those of a wrapper and of its user may name two clusters. */
+export const dialAddressesReader = addressReader(
   `${ADDRESS_SYNTAX_HINT}, or a URL, or a list of these`,
   parseAddresses,
 );

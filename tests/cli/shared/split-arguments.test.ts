@@ -72,8 +72,6 @@ test.each(EACH_COMMAND)(
 );
 
 test.each([
-  ["get", "--address wrapper:1 --address a:1,b:1", { address: "a:1,b:1,wrapper:1" }],
-  ["get", "--endpoints a:1 --endpoints b:1", { endpoints: "b:1,a:1" }],
   ["bench", "--servers a:1 --servers b:1", { servers: "a:1,b:1" }],
   [
     "member update",
@@ -92,6 +90,22 @@ test.each([
   ["list", "--prefix=--x", { prefix: "--x" }],
 ])("`raftkv %s %s` means %j", (name, line, given) => {
   expect(split(name, line).given).toEqual(given);
+});
+
+test.each(["--address", "--endpoints"])(
+  "two values of %s are refused, because they may name two clusters",
+  (flag) => {
+    expect(() => split("get", `${flag} a:1 ${flag} b:1`)).toThrow("more than once");
+  },
+);
+
+test("arguments keep their order around options, and may begin with a dash only after --", () => {
+  expect(split("put", "a --json - --ttl -5 c --no-base64 d -- -e --ttl")).toEqual({
+    given: { json: "true", ttl: "-5" },
+    positionals: ["a", "-", "c", "d", "-e", "--ttl"],
+  });
+  for (const line of ["-5", "--json -5", "--ttl 1 -5"])
+    expect(() => split("put", line)).toThrow("unknown option -5");
 });
 
 test("the error for a repeated option shows no password", () => {

@@ -1,7 +1,7 @@
 /** The options with which commands connect to a cluster. `raftkv help connection` describes them. */
 import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
 import { CONFIG_INI_SCHEMA } from "../../../base/config/settings.ts";
-import { hidden, joinLists, option, type Parameter, type Parameters } from "../command.ts";
+import { hidden, option, type Parameters } from "../command.ts";
 import { ALLOW_WEAK_CERTIFICATES_FLAG } from "../options.ts";
 import { dialAddressesReader, filePathReader, timeoutMsReader, utf8TextReader } from "../values.ts";
 
@@ -10,13 +10,15 @@ export const DEFAULT_SECRET_PATH = clusterSecretPath(CONFIG_INI_SCHEMA.Servers.p
 
 export function connectionOptions(timeoutSeconds: number) {
   return markAsConnectionOptions({
-    address: addressesOption(
+    address: option(
       "ADDRESSES",
+      dialAddressesReader,
       "HOST:PORT or URL of a frontend, or of the client port of any member. Of a list with commas, the first that " +
         "responds is used. If not given, RAFTKV_ADDRESS, ETCDCTL_ENDPOINTS, or 127.0.0.1 with the port in config.ini or 8001",
     ),
-    endpoints: addressesOption(
+    endpoints: option(
       "URLS",
+      dialAddressesReader,
       "As --address, but also uses ETCDCTL_CACERT, _CERT, _KEY, _USER and _PASSWORD",
     ),
     tls: option(
@@ -66,14 +68,6 @@ export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolea
 export const IGNORED_CONNECTION_OPTIONS: Readonly<Record<never, never>> = Object.fromEntries(
   Object.entries(connectionOptions(1)).map(([name, each]) => [name, hidden<unknown>(each)]),
 );
-
-/** If the option is repeated, the last value is tried first: it is the user's, and an earlier one may be a wrapper's. */
-function addressesOption(placeholder: string, help: string): Parameter<readonly string[] | null> {
-  return {
-    ...option(placeholder, dialAddressesReader, help),
-    joinRepeats: (texts) => joinLists(texts.toReversed()),
-  };
-}
 
 function markAsConnectionOptions<Options extends Parameters>(options: Options): Options {
   const marked = Object.entries(options).map(([name, each]) => [name, { ...each, isForConnection: true }]);
