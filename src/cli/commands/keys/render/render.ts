@@ -111,7 +111,7 @@ async function updateFile(
   try {
     const changed = await replaceIfDifferent(target, template.render(keys), signal);
     state = "is up to date, but not reloaded";
-    return { file, revision, changed, reloaded: await reloadIfDue(target, signal) };
+    return { file, revision, changed, reloaded: await reloadIfDue(target) };
   } catch (cause) {
     throw new RaftKvError("failedPrecondition", `${file} ${state}: ${describeError(cause)}`, { cause });
   }

@@ -60,10 +60,11 @@ async function removeAbandonedDrafts(path: string): Promise<void> {
 }
 
 /** Runs the reload if the file has changed since the last one that succeeded, also in an earlier process. */
-export async function reloadIfDue({ file, reload }: RenderedFile, signal: AbortSignal): Promise<boolean> {
+export async function reloadIfDue({ file, reload }: RenderedFile): Promise<boolean> {
   const path = await targetOf(file);
   if (reload === null || !existsSync(reloadMarkerOf(path))) return false;
-  await runCommand("--reload", reload, path, signal);
+  // It is not interrupted, because half of a reload may leave the service stopped.
+  await runCommand("--reload", reload, path);
   await rm(reloadMarkerOf(path), { force: true });
   return true;
 }
@@ -91,7 +92,7 @@ async function runCommand(
   flag: "--check" | "--reload",
   command: string,
   path: string,
-  signal: AbortSignal,
+  signal?: AbortSignal,
 ): Promise<void> {
   const markerVariable = `RAFTKV_RENDER_${randomUUID().slice(0, 8)}`;
   const options = {
@@ -109,7 +110,7 @@ async function runCommand(
   if (flag === "--check" && exitCode === undefined)
     new CommandProcesses(markerVariable, () => [child.pid]).kill();
   child.kill("SIGKILL");
-  const unfinished = signal.aborted
+  const unfinished = signal?.aborted
     ? "was interrupted"
     : `did not end within ${COMMAND_TIMEOUT_MINUTES} minutes`;
   const how = exitCode === undefined ? unfinished : `exited with ${exitCode}`;

@@ -66,6 +66,13 @@ longTest("the file is replaced only by a checked one, and keeps its link, owner 
   expect((await readdir(it.directory)).toSorted()).toEqual(["out.conf", "real"]);
 });
 
+longTest("a reload that has begun is finished before the command stops", async () => {
+  await using it = await start();
+  await it.kv.put("/a/x", "1");
+  const render = it.watch("--reload", "kill $PPID; sleep 0.3; echo finished");
+  expect(await render.ended).toMatchObject({ code: 0, output: expect.stringContaining("finished") });
+});
+
 longTest("the next command repeats a reload that has failed", async () => {
   await using it = await start();
   await it.kv.put("/a/x", "1");
