@@ -69,6 +69,10 @@ export const applyCommand = defineClientCommand({
   async run(values) {
     if (values.prefix === null) throw new UsageError("give --prefix, such as --prefix /app/");
     const prefix = asDirectoryPrefix(argumentBytes(values.prefix, values.base64).toString("latin1"));
+    if (values.prune && /^\/+$/.test(prefix))
+      throw new UsageError(
+        '--prune needs a prefix with more than slashes, because "/$NAME" is "/" if the variable is unset',
+      );
     const source = await readSource(values.source, prefix, values.format);
     if (values.prune) requireSafeToPrune(values.source, source);
     for (const warning of source.warnings) await printNotice(`warning: ${warning}`);

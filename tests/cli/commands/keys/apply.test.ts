@@ -74,6 +74,7 @@ longTest("--prune refuses an empty prefix, and a source that is empty or incompl
   });
   for (const [prefix, stdin, exitCode, problem] of [
     ["", '{"b":"2"}', 2, "--prefix needs a value"],
+    ["/", '{"b":"2"}', 2, "more than slashes"],
     ["app/", "{}", 6, "has no keys"],
     ["app/", part, 6, "--prune needs all keys"],
   ] as const)
