@@ -6,6 +6,7 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { isUnknownOutcome } from "./etcd-call.ts";
 import { etcdRequest, nestedField, type SimEtcdRequest } from "./etcd-messages.ts";
+import { hasLostRevision } from "./key-lister.ts";
 
 export type ClientAnswer =
   /** `response` is null if the state machine has refused the write. */
@@ -67,7 +68,8 @@ export function classifyAnswer(
   }
   // `Reply` and `GenericResponse` have the code in field 16, and the latter the leader in field 17.
   const code = method.startsWith("raft.") ? answer.integerField(16) : 0;
-  if (code === 0) return { kind: "done", response: answer };
+  if (code === 0 || (method === "raft.FrontEnd/List" && hasLostRevision(answer)))
+    return { kind: "done", response: answer };
   if (code === UNKNOWN_OUTCOME_CODE) return { kind: "unknown" };
   return { kind: "refused", leaderId: method.includes("KeyValueStore") ? answer.integerField(17) : null };
 }
