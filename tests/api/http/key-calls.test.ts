@@ -56,6 +56,10 @@ longTest(
     await using cluster = await Deployment.create();
     await cluster.startFrontend();
     const frontend = cluster.frontendAddress;
+    await waitFor(
+      "the search for a cluster ends",
+      async () => (await post(frontend, "Status", {}))["status"] !== 503,
+    );
     for (const [call, body] of [
       ["Status", {}],
       ["StartServer", { arg: 0 }],

@@ -5,6 +5,7 @@ import type { ClusterStatus, SeriesReply } from "../../../src/net/wire/wire.ts";
 import { failureLine, runCommand } from "../../cli/command-answer.ts";
 import { freePort } from "../../cli/fake-frontend.ts";
 import { Deployment } from "../../harness/deployment.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 
 async function serve(handlers: Handlers<"Load">): Promise<AsyncDisposable & { readonly address: string }> {
@@ -46,8 +47,10 @@ longTest(
       );
     }
     expect(shown).toStartWith("The minute from");
-    const { members } = await call<ClusterStatus>(1, "raftkv/Status");
-    expect(members.flatMap(({ server }) => server?.roundTrips ?? [])).toHaveLength(1);
+    const { members } = await waitFor("both members report their round trip", async () => {
+      const status = await call<ClusterStatus>(1, "raftkv/Status");
+      return status.members.every(({ server }) => server?.roundTrips.length === 1) && status;
+    });
     expect(members[0]?.server?.uptimeMs).toBeGreaterThan(0);
   },
   120_000,
