@@ -56,7 +56,8 @@ export const RARE_SEEDS: Readonly<Record<number, string>> = {
   3611047763: "a frontend renews an expired token at a member, while calls with it wait there",
   3685146521: "a program logs in within the same millisecond as the user whose token stays unused",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
-  4123428568: "a member with a tiny memory budget has far more keys than the clients expect",
+  4123428568:
+    "a member with a tiny memory budget has far more keys than the clients expect; a damaged member rebuilds from a majority that has reused its term",
   3033989128: "a damaged member rebuilds its files from a majority that was rolled back to an earlier term",
   3033989147: "a member with a full disk misses saving AuthEnable, loses power, and starts alone",
   3033989172: "a watch is cancelled because its restore was taken back",

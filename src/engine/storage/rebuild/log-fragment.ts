@@ -9,8 +9,10 @@
  * the peer's file also has entry 42 of term 7.
  *
  * A misdirected disk write can put valid but obsolete records into a file, which would break these rules.
- * `withoutOverlapsOrConflicts` filters such records out first.
+ * `withoutOverlapsOrConflicts` filters such records out first. A rollback of disks breaks them too, because it lets a
+ * cluster reuse indexes and terms. `haveDifferentHistories` finds such a peer.
  */
+import { lineageChecksumAfter } from "../../kv/state/lineage.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { LogPosition } from "../../raft/snapshot-position.ts";
 import { stripLogPadding } from "../log/log-file.ts";
@@ -100,6 +102,19 @@ export function withoutOverlapsOrConflicts(log: readonly LogFragment[]): readonl
       new Map(all.entries().filter(([index]) => index < end));
     return hasConflictingEntries ? [] : { entries: within(entries), terms: within(terms) };
   });
+}
+
+/** Returns whether two members have different entries with the same index and term (rule D5). */
+export function haveDifferentHistories(own: readonly SparseLog[], other: readonly SparseLog[]): boolean {
+  const ownEntries = new Map(own.flatMap(({ entries }) => [...entries]));
+  return other.some(({ entries }) =>
+    entries.values().some((entry) => {
+      const ownEntry = ownEntries.get(entry.index);
+      return (
+        ownEntry?.term === entry.term && lineageChecksumAfter(0, ownEntry) !== lineageChecksumAfter(0, entry)
+      );
+    }),
+  );
 }
 
 /** Returns whether the end of the file is readable, so that no entry can have followed `lastIndex`. */

@@ -45,6 +45,7 @@ import {
   type FileChunkReader,
 } from "./file-source.ts";
 import {
+  haveDifferentHistories,
   reconstructLogSuffix,
   readFragment,
   withoutOverlapsOrConflicts,
@@ -99,21 +100,23 @@ export async function rebuildFiles(
         .catch(nullIfRaftKvError),
     ),
   );
-  const donors = [own, ...found.filter((donor) => donor !== null)];
-  const fragments = (await Promise.all(donors.slice(1).map(readLogFragments))).flatMap(
-    withoutOverlapsOrConflicts,
+  const ownLog = withoutOverlapsOrConflicts(logFragments);
+  const peers = await Promise.all(
+    found
+      .filter((member) => member !== null)
+      .map(async (member) => ({ member, log: withoutOverlapsOrConflicts(await readLogFragments(member)) })),
   );
+  // A mix of two histories would be a state that no member ever had, and no later comparison would show that.
+  const related = peers.filter(({ log }) => !haveDifferentHistories(ownLog, log));
+  const donors = [own, ...related.map(({ member }) => member)];
+  const fragments = related.flatMap(({ log }) => log);
   const lastIndex = lastIndexBeforeDamage(recoverable);
   if (lastIndex === null) return false;
   const anchors = [
     ...positionAsSparseLog(snapshotPosition),
     ...positionAsSparseLog(syncedLogEnd?.coversAllAckedEntries === true ? syncedLogEnd : null),
   ];
-  const suffix = reconstructLogSuffix(
-    lastIndex,
-    [...withoutOverlapsOrConflicts(logFragments), ...anchors],
-    fragments,
-  );
+  const suffix = reconstructLogSuffix(lastIndex, [...ownLog, ...anchors], fragments);
   // If the member stopped because of a damaged value, keeping that value would stop it again. In that case, first try
   // to rebuild with intact values only.
   const rebuild = {

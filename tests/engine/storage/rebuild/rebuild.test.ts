@@ -128,6 +128,14 @@ test("two members with different damaged entries rebuild each other, and not fro
   await expectWhole(b);
 });
 
+test("D5: a member that was rolled back, and has reused the indexes and terms, supplies nothing", async () => {
+  const reused = await withLog([...ENTRIES.slice(0, 7), ...puts(8, 3, 2, 61)]);
+  const fs = await serverWith(LAST, garble(2));
+  await expectWaits(fs, reused);
+  expect(await rebuild(fs, reused, await server())).toBe(true);
+  await expectWhole(fs);
+});
+
 /** Puts entries that the log no longer has in place of a record, as a misdirected write does. */
 const misdirect = (record: number, stray: readonly Entry[]) => (bytes: Buffer) => {
   const records = new LogRecordEncoder();
