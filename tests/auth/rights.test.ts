@@ -10,7 +10,7 @@ import { ResponseHeaderEncoder } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/writes/routing.ts";
 import type { WriteCaller } from "../../src/routing/writes/pending-writes.ts";
 import { NO_CREDENTIALS_AUTHENTICATOR } from "../../src/auth/identity.ts";
-import { StoreAccess, type StoreCaller } from "../../src/api/etcd/store-access.ts";
+import { StoreAccess, type StoreCaller } from "../../src/api/calls/store-access.ts";
 import { createUserAuthView, permissionsNeededToRead, Authorizer } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";

@@ -26,7 +26,7 @@ import {
   type ServerStream,
   createStreamingMethod,
 } from "../../net/grpc/server/streaming-method.ts";
-import type { StoreAccess } from "../etcd/store-access.ts";
+import type { StoreAccess } from "./store-access.ts";
 import type { FairScheduler } from "../../net/grpc/server/turn-queue.ts";
 import { responseSizeEstimator } from "../etcd/kv/answer-size.ts";
 import { checkHasLeaderIfRequired } from "../etcd/leader-requirement.ts";

@@ -8,7 +8,7 @@ import type { StreamActivityReporter } from "../load/finished-calls.ts";
 import type { ResponseHeaderEncoder } from "./header.ts";
 import type { LeaderRequirementContext } from "./leader-requirement.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
-import type { StoreAccess } from "./store-access.ts";
+import type { StoreAccess } from "../calls/store-access.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
 import { etcdError, STANDBY_ERROR_TEXT } from "../../net/wire/etcd-errors.ts";
 import type { WaitingLockCalls } from "./locks/waiting-calls.ts";

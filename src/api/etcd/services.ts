@@ -32,7 +32,7 @@ import { lockService } from "./locks/lock-service.ts";
 import type { PasswordService } from "../../auth/passwords.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import { serveSnapshotRpc } from "./cluster/snapshot-service.ts";
-import { StoreAccess } from "./store-access.ts";
+import { StoreAccess } from "../calls/store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
 import { createWatchMethod } from "./watch/watch-service.ts";
 import type { Routing } from "../../routing/writes/routing.ts";

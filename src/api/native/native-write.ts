@@ -18,7 +18,7 @@ import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { reasonOf } from "../../net/wire/error-codes.ts";
 import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
-import type { AuthorizedWriteOutcome, StoreAccess } from "../etcd/store-access.ts";
+import type { AuthorizedWriteOutcome, StoreAccess } from "../calls/store-access.ts";
 import type { CallContext } from "../rpc-server.ts";
 import { notLeaderRefusal, refusalForPut } from "./refusal.ts";
 

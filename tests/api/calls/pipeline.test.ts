@@ -3,7 +3,7 @@ import { anonymousCall } from "../call-context.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { NO_CREDENTIALS_AUTHENTICATOR, cachedIdentityOf } from "../../../src/auth/identity.ts";
 import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
-import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
+import type { StoreAccess } from "../../../src/api/calls/store-access.ts";
 import { withDeadlineLeavingTimeToReply } from "../../../src/api/native/native-write.ts";
 import { sendUnaryRequest } from "../../../src/net/grpc/client/unary-call.ts";
 import { cachingRequestDecoder } from "../../../src/api/calls/request.ts";

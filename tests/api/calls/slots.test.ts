@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { serveStream, serveUnary } from "../../../src/api/calls/pipeline.ts";
 import { slotSizerOf } from "../../../src/api/calls/slots.ts";
-import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
+import type { StoreAccess } from "../../../src/api/calls/store-access.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import type { StoreReader } from "../../../src/engine/kv/store/store-reader.ts";

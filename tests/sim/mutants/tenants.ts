@@ -19,7 +19,7 @@ export const tenantMutants: readonly Mutant[] = [
     rule: "C10",
     violates: "Rights",
     what: "A serializable read needs no rights.",
-    file: "src/api/etcd/store-access.ts",
+    file: "src/api/calls/store-access.ts",
     find: "call.record.raftWaitEndedAtMs;\n    this.#authorizer.check(call, needs);",
     replace: "call.record.raftWaitEndedAtMs;",
     focus: TENANTS,

@@ -25,7 +25,7 @@ import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.t
 import { runPinnedSteps, runStepsOnQueue, failChunksOncePinExpires } from "../long-range.ts";
 import { buildResponseInSteps, MAX_EAGER_ENCODE_BYTES, returnedKeyCount } from "../long-result.ts";
 import { type EtcdContext, requireNotStandby } from "../context.ts";
-import type { StoreCaller } from "../store-access.ts";
+import type { StoreCaller } from "../../calls/store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
 import {
   dependsOnValueOrder,

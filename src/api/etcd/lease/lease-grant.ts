@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
-import type { StoreCaller } from "../store-access.ts";
+import type { StoreCaller } from "../../calls/store-access.ts";
 import type { EtcdContext } from "../context.ts";
 
 const MAX_LEASE_ID = 2n ** 63n - 1n;

@@ -25,7 +25,7 @@ import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR, etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { EtcdContext } from "../context.ts";
 import { revisionInResponseHeader } from "../header.ts";
-import { errorForWriteOutcome, type StoreCaller } from "../store-access.ts";
+import { errorForWriteOutcome, type StoreCaller } from "../../calls/store-access.ts";
 import { findPresentQueueKey } from "./queue-reads.ts";
 
 const EMPTY_TXN: TxnOperation = unconditionalTxn([]);

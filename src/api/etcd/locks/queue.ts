@@ -14,7 +14,7 @@ import { NO_LEASE, type LeaseId, type Revision } from "../../../engine/kv/key-ve
 import type { WatchSubscriber } from "../../../engine/watch/watch-hub.ts";
 import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/writes/call-ids.ts";
-import type { StoreCaller } from "../store-access.ts";
+import type { StoreCaller } from "../../calls/store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
 import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
 import { checkHasLeaderIfRequired, rejectOnLeaderLoss } from "../leader-requirement.ts";

@@ -15,7 +15,7 @@ import { CatchUpQueue } from "./catch-up-queue.ts";
 import { WatchResponseEncoder } from "./event-responses.ts";
 import type { ResponseHeaderEncoder } from "../header.ts";
 import { rejectOnLeaderLoss, type LeaderRequirementContext } from "../leader-requirement.ts";
-import type { StoreAccess } from "../store-access.ts";
+import type { StoreAccess } from "../../calls/store-access.ts";
 import type { OpenWatchesOfStream, StreamActivityReporter } from "../../load/finished-calls.ts";
 import { WatchOnStream, type ParentWatchStream } from "./stream-watch.ts";
 import {

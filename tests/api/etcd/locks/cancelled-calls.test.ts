@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { joinLockQueueAndWaitUntilFirst } from "../../../../src/api/etcd/locks/queue.ts";
 import type { WaitingCall } from "../../../../src/api/etcd/locks/rejoining.ts";
-import type { StoreCaller } from "../../../../src/api/etcd/store-access.ts";
+import type { StoreCaller } from "../../../../src/api/calls/store-access.ts";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import { singleKeyRange } from "../../../../src/engine/kv/key-range.ts";

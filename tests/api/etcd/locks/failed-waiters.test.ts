@@ -1,6 +1,6 @@
 /** A waiter whose call fails must leave the queue. Its key would otherwise hold the lock until its lease ends. */
 import { expect, spyOn, test } from "bun:test";
-import { StoreAccess } from "../../../../src/api/etcd/store-access.ts";
+import { StoreAccess } from "../../../../src/api/calls/store-access.ts";
 import { ANSWER_LOST_ERROR } from "../../../../src/net/wire/etcd-errors.ts";
 import { bytes, failure } from "../../../conformance/any-etcd/etcd-api.ts";
 import { leaderFirst, SimEtcdApi, startFrontend, withCluster } from "../../../frontend/simulated-cluster.ts";

@@ -35,8 +35,8 @@ import type { WriteOutcome, WriteCaller } from "../../routing/writes/pending-wri
 import type { LeaderOnlyRequestOptions } from "../../routing/writes/leader-request-routing.ts";
 import type { Routing } from "../../routing/writes/routing.ts";
 import { ROUTING_RETRY_DELAY_MS } from "../../routing/writes/write-routing.ts";
-import type { ResponseHeaderEncoder } from "./header.ts";
-import { waitUntilCaughtUpAfterRestart } from "./resumed.ts";
+import type { ResponseHeaderEncoder } from "../etcd/header.ts";
+import { waitUntilCaughtUpAfterRestart } from "../etcd/resumed.ts";
 import { writeResponseFields } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { AccessedKeys } from "../../net/requests/request-format.ts";
@@ -44,7 +44,7 @@ import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 import type { CachedResponse } from "../../engine/kv/retries/remembered-calls.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import { suppliedRetryIdsOf } from "./supplied-retry-ids.ts";
+import { suppliedRetryIdsOf } from "../etcd/supplied-retry-ids.ts";
 
 const REQUEST_TIMEOUT_MS = 7000;
 
