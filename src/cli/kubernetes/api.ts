@@ -41,12 +41,17 @@ export interface ApiObject {
     readonly labels?: StringMap;
     readonly deletionTimestamp?: string;
   };
-  readonly spec?: { readonly replicas?: number; readonly ordinals?: { readonly start?: number } };
+  readonly spec?: {
+    readonly replicas?: number;
+    readonly ordinals?: { readonly start?: number };
+    readonly volumes?: readonly { readonly name: string; readonly emptyDir?: object }[];
+  };
   readonly status?: {
     readonly replicas?: number;
     readonly readyReplicas?: number;
     readonly updatedReplicas?: number;
     readonly updateRevision?: string;
+    readonly containerStatuses?: readonly { readonly containerID?: string; readonly restartCount: number }[];
   };
   readonly type?: string;
   readonly data?: StringMap;

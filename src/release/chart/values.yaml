@@ -30,6 +30,7 @@ clusterDomain: cluster.local
 # Kubernetes does not let an upgrade change these. See "Larger volumes" in the manual.
 persistence:
   # If false, a member loses its data with its pod. When a majority or the only member has, the cluster waits for "recover".
+  # A rollout can then delete all data: see "Members without volumes" in the manual.
   enabled: true
   size: 8Gi
   # If empty, the default class. "-" is no class.

@@ -50,6 +50,32 @@ test("the pods are counted from the first ordinal of the StatefulSet", async () 
   });
 });
 
+test("an outdated pod is not named for deletion if that may destroy its data", async () => {
+  await using api = await mockApi();
+  api.objects.set("statefulsets/kv", {
+    metadata: { name: "kv" },
+    spec: { replicas: 5 },
+    status: { replicas: 5, updateRevision: "new" },
+  });
+  const temporary = { name: "temporary", emptyDir: {} };
+  const withoutClaim = { volumes: [temporary, { name: "data", emptyDir: {} }] };
+  const withClaim = { volumes: [temporary, { name: "data", persistentVolumeClaim: {} }] };
+  const pods = [
+    {
+      spec: withoutClaim,
+      status: { containerStatuses: [{ restartCount: 0, containerID: "containerd://1" }] },
+    },
+    { spec: withoutClaim, status: { containerStatuses: [{ restartCount: 4 }] } },
+    { spec: withoutClaim, status: { containerStatuses: [{ restartCount: 0 }] } },
+    { spec: withoutClaim, status: {} },
+    { spec: withClaim, status: { containerStatuses: [{ restartCount: 4 }] } },
+  ];
+  for (const [ordinal, pod] of pods.entries())
+    api.objects.set(`pods/kv-${ordinal}`, { metadata: { name: `kv-${ordinal}` }, ...pod });
+  const { outdatedPodNames } = await statefulSetPlatform("kv", api.access).read();
+  expect(outdatedPodNames).toEqual(["kv-2", "kv-3", "kv-4"]);
+});
+
 longTest("only a swap from the present record succeeds", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);

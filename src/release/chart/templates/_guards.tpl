@@ -95,6 +95,38 @@ A release can have this chart as several subcharts, which differ in the prefix o
 {{- end -}}
 {{- end }}
 
+{{/*
+Refuses a rollout that would delete the last copy of the data. Takes a list of the context and the checksum of the new pod template.
+From 1.37 on, Kubernetes deletes all outdated pods that are not available at once (MaxUnavailableStatefulSet), and a survivor that
+waits for a recovery is not available. Earlier versions delete the last pod, which may be the survivor.
+A pod is available only minReadySeconds after it has become ready, so readyReplicas would not do.
+*/}}
+{{- define "raftkv.checkRolloutWithoutVolumes" -}}
+{{- $root := first . -}}
+{{- $name := include "raftkv.name" $root -}}
+{{- $live := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name -}}
+{{- $size := dig "spec" "replicas" 0 $live | int -}}
+{{- $isRollout := and $size (ne (last .) (dig "metadata" "annotations" "raftkv/pod-checksum" "" $live)) -}}
+{{- if and $isRollout (lookup "v1" "ConfigMap" $root.Release.Namespace (print $name "-cluster")) -}}
+  {{- $hasPods := false -}}
+  {{- range include "raftkv.podNames" $root | fromJsonArray -}}
+    {{- if lookup "v1" "Pod" $root.Release.Namespace . }}{{ $hasPods = true }}{{ end -}}
+  {{- end -}}
+  {{- $available := dig "status" "availableReplicas" 0 $live | int -}}
+  {{- $danger := "this upgrade would replace pods that have no volumes, and could delete the last copy of the data" -}}
+  {{- $scale := printf "kubectl scale statefulset %s -n %s --replicas" $name $root.Release.Namespace -}}
+  {{- $giveUp := printf "To give up the data in the pods instead, run \"%s=0\" first" $scale -}}
+  {{- if and $hasPods (lt $size 3) -}}
+    {{- fail (printf "%s: there are fewer than three members. Run \"%s=3\", and upgrade when all pods are ready. %s" $danger $scale $giveUp) -}}
+  {{- else if and $hasPods (le (mul 2 $available) $size) -}}
+    {{- fail (cat
+      (printf "%s: only %d of %d pods are available." $danger $available $size)
+      "Upgrade when a majority has been ready for 10 s. If the cluster needs a recovery, first run the command in the pods' logs."
+      $giveUp) -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* An order from "kubectl annotate" stays until the value "recover" changes. Helm 4 would refuse to put the earlier one back. */}}
 {{- define "raftkv.order" -}}
 {{- $name := include "raftkv.name" . -}}
