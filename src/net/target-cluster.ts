@@ -1,4 +1,9 @@
-/** Decides which cluster a list of addresses refers to, since a stale host name may lead to a member of another cluster. */
+/**
+ * Decides which cluster a list of addresses refers to, since a stale host name may lead to a member of another cluster.
+ *
+ * Of several clusters, it chooses the one that answers at a majority of the addresses. Failing that, it chooses the one
+ * whose member list contains any of the addresses, but only if there is exactly one such cluster (rule P10).
+ */
 import { majority } from "../engine/raft/quorum.ts";
 import type { ServerStatus } from "./wire/wire.ts";
 

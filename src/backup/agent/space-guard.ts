@@ -6,6 +6,8 @@
  * agent waits for more space, and then stores the base and skips the backlog. If neither fits, it keeps waiting.
  *
  * A trial delays the uploads, so an archive with ample or unknown free space gets none until a write has failed.
+ *
+ * The wait before a backlog is skipped lasts 30 s. If the agent cannot find out whether the backlog fits, it copies it.
  */
 import { nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import { ADVICE_FOR_FULL_ARCHIVE } from "../../engine/node/feed/archive-progress.ts";

@@ -8,6 +8,9 @@
  *
  * No value comes from the fetch itself. So step 3 finds a value that garbage collection has moved, and reports damage as
  * any read does. A reader may also skip step 2, as the state machine does.
+ *
+ * Where the system tells what is cached, a reader of many values does not block the member at all, and all such readers
+ * together occupy one thread of the pool (rule E14).
  */
 import { asRepairableDamageOrRethrow, type DamagedValueError } from "./damaged-values.ts";
 

@@ -8,6 +8,10 @@
  * The lost writes keep their revisions, so the new revision must exceed all that
  * the former cluster gave out. Nobody knows those, and one backup can be restored twice. So the revision comes from the
  * clock, which counts faster than a cluster writes.
+ *
+ * One member chooses the revision for all. The earlier revisions also count as compacted in later snapshots and
+ * backups. A survivor or a copy keeps its history on disk until space is short, because it may have the only one
+ * (storage/rebuild/kept-history.ts).
  */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ClusterInfo } from "./cluster-info.ts";

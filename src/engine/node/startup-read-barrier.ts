@@ -9,6 +9,9 @@
  *
  * A read index may refer to a new leader's no-op that never commits, and an idle cluster may then never reach that
  * index. So the server keeps requesting read indexes until it has applied its log up to any of them.
+ *
+ * Before the server opens its port, it applies all entries that it knows to be committed. Calls then wait for this
+ * barrier.
  */
 import { assert } from "../../base/assert.ts";
 import { checksumOfSampleAtOrBefore } from "../kv/state/lineage.ts";

@@ -3,6 +3,9 @@
  *
  * A follower counts in the round trip to its leader: TCP needs more than one to replace a lost packet. A server without
  * a leader counts in the round trip to the farthest voter, because an election may need that voter.
+ *
+ * The timeout is two to four round trips if that is longer than the configured one. Far candidates are ranked as in an
+ * early election (rule E12), because their pre-votes would cross.
  */
 import type { RaftOptions } from "./options.ts";
 

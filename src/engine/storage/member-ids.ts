@@ -8,6 +8,8 @@
  *
  * All ids are derived from `ServerIdentity`, so a server knows them before it has any log entry, and they never change
  * (rule B1). Stored alarms have small ids in every cluster.
+ *
+ * A restored cluster therefore has new member ids. Only small and inherited ids are ever reused.
  */
 import { createHash } from "node:crypto";
 import type { MemberId } from "../raft/entry.ts";

@@ -5,6 +5,10 @@
  *
  * The fetched users are never written to disk, because they could be wrong. If a majority's disks were rolled back, a
  * peer may report users whose entries are no longer in the cluster's log.
+ *
+ * The member asks before it answers any call that needs permissions. If no peer answers, it uses its own users. If
+ * those are damaged, and may have changed since the last entry known to be committed, it refuses clients and demands
+ * credentials from its peers until it has caught up with a leader.
  */
 import { authStateThatDeniesEveryone } from "../../auth/known-users.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";

@@ -7,6 +7,11 @@
  * 2. Fence the source. Copy the last revisions, leases and users, and enter "sealed".
  * 3. Keep checking that the source does not change, until all its members are stopped.
  * 4. Open the standby for writes. This fails if --abort has run, because --abort revokes the right from step 1.
+ *
+ * Until all members of the source have stopped (stop-check.ts), the takeover keeps checking that the source refuses
+ * writes, and fails after 15 s without a successful check (rule Y5). Only time in which a majority of the source's
+ * members may have been running counts, because somebody could then have unblocked the source and written to it. There
+ * is no such grace period if a majority may be running but no running member is reachable.
  */
 import { ConditionVariable } from "../../backup/agent/condition.ts";
 import { raftKvErrorOrRethrow, RaftKvError, nullIfRaftKvError } from "../../base/errors.ts";

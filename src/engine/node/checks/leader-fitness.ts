@@ -12,6 +12,8 @@
  *
  * A new leader does not help if all members have the same fault. After resigning, a member therefore does not resign
  * again until a minute has passed, or some leader has been healthy for a while.
+ *
+ * A former leader waits before it campaigns again.
  */
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";

@@ -1,6 +1,10 @@
 /**
  * Keeps the store within this member's quota, memory and disk, by refusing proposals or raising an alarm. It never
  * affects how a committed entry is applied (rule D1). compactor.ts frees space before a limit is reached.
+ *
+ * On a standby, only the current keys count against the quota, not their history (rule I7). The standby refuses writes
+ * copied from its source only while these keys exceed the quota, and clears its NOSPACE alarm as soon as a copied write
+ * fits again.
  */
 import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE_ALARM } from "../../kv/cluster-info.ts";

@@ -6,6 +6,10 @@
  *   3. If the first successor has been much better than the leader for 10 s, the leader announces a rest, and hands over.
  *
  * Every member remembers the rest, so it binds the next leaders too.
+ *
+ * Much better means more than twice as good, and 20 ms better. A leader that was asked for stays until it has become
+ * much worse. A rest lasts at least a minute, but delays no resignation by rule E13. Among successors and candidates,
+ * the ranking counts after logs and election timeouts, and before ids.
  */
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";

@@ -6,6 +6,11 @@
  *
  * Example: with 3 voters and a threshold of 8,192 entries, the six slots repeat every 1,024 indexes (an eighth of the
  * threshold), counted from index 0. Starting from an empty log, the voters snapshot at about 7,168, 7,510 and 7,851.
+ *
+ * Two voters take a snapshot at the same index only if the threshold is too small to give each a slot, or if one batch
+ * of entries spans a whole slot. Snapshots that only free disk space are staggered by time instead, by up to a second
+ * (snapshot-taker.ts). A voter does not wait for that if its disk is nearly full, or if it must make a repaired value
+ * durable.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/status.ts";

@@ -7,6 +7,11 @@
  *
  * But the state file and the end mark keep changing, so they may be older or newer than the copied data. Recovery
  * therefore cannot rely on them, and searches for a checkpoint and log files that fit together.
+ *
+ * For example, the tool may copy the log first, and the end mark after the member has synced more entries. Such a short
+ * log normally counts as damage (rule P17), so a member starts from it only if origin.ts finds that the directory is a
+ * copy. The member then logs a warning. `raftkv check` fails if entries that the copy records as synced are missing
+ * from both the copy and all other members.
  */
 import type { HardState } from "../../raft/hard-state.ts";
 import { isLessUpToDate } from "../../raft/snapshot-position.ts";

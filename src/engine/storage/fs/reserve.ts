@@ -1,6 +1,9 @@
 /**
  * A file that reserves disk space (rule I8). When a write fails on a full disk, the reserve file is shortened and the
  * write is retried. The file's content is never read. node/maintenance/disk-policy.ts decides its size.
+ *
+ * Any write may take space from the reserve. The limits on its use apply only when the leader accepts a request.
+ * Once the file is larger than 4 MiB, it is flushed as it grows (rule G13).
  */
 import { isDiskFull, nullIfRaftKvError, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendableFile, FileSystem } from "./file-system.ts";

@@ -2,6 +2,9 @@
  * Finds intact copies of damaged values in a member's log and in its set-aside files (rule G12). A copy is recognised
  * by its key, length and checksum alone, so the search needs no state file and no checkpoint. If a segment's keys file
  * is damaged, anchor-search.ts searches the segment's values file without it.
+ *
+ * A member that is asked for a copy searches these places besides its store, even while it waits to rebuild its own
+ * files.
  */
 import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";

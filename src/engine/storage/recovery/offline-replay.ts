@@ -1,6 +1,9 @@
 /**
  * Applies the log of a stopped server. Damaged values can be repaired only from local files, because peers cannot be
  * asked (rule B5).
+ *
+ * A force and a backup of the directory can fall back on the copy of a damaged state file. A force applies every entry,
+ * except a transaction whose `<` or `>` comparison needs a value that was lost to disk damage.
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { DamagedValueError } from "../../kv/damaged-values.ts";

@@ -1,3 +1,7 @@
+/**
+ * Flushes a segment file in the background as it grows (rule G13). No append waits for such a flush. A checkpoint still
+ * fsyncs each file itself, and fails if a background flush of that file has failed.
+ */
 import {
   VanishedFileError,
   type CacheHint,

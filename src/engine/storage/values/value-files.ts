@@ -5,6 +5,10 @@
  * A segment's files are kept while the state file lists them, a store uses them, or `retainSegments` protects them.
  * After that they are deleted. If garbage collection could not copy every value out of them, they are set aside instead
  * (rule P15 in src/RULES.md).
+ *
+ * After garbage collection has emptied a segment, only a new checkpoint that no longer lists it frees its files (rule
+ * G3). On an idle member, that checkpoint may have the same log index as the previous one. So do not assume that
+ * checkpoints with the same index list the same segments.
  */
 import { assert } from "../../../base/assert.ts";
 import { keepSegmentsOpen, type PointInTimeSegment } from "../../kv/store/frozen-store.ts";

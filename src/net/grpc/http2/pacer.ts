@@ -29,6 +29,8 @@
  * size, as far as the acks show that the link still carries it.
  *
  * Small messages are sent without PINGs, as long as few bytes are unacknowledged.
+ *
+ * After a pause, at most 128 KiB are sent before an ack shows that the link is still wide (rule R12).
  */
 
 /**

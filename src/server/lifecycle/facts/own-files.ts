@@ -12,6 +12,9 @@
  *
  * These directories have the layout of a data directory. The name ends with ".tmp" until all files have been
  * moved, so that the next start can finish an interrupted move.
+ *
+ * An old copy of a member's files may date from when it was the only voter (rule M11). So before the leader promotes a
+ * third voter, it stores the log index of the two-voter configuration on the platform.
  */
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import {

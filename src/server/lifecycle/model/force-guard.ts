@@ -8,6 +8,9 @@
  *
  * Example: servers 0 and 1 both start with --force-new-cluster, and their logs end at entries 90 and 95 of the same
  * term. Server 0 sees the longer log and refuses. Server 1 asks again until server 0 has refused, and then proceeds.
+ *
+ * A member that has refused the flag saves the reason on disk, and refuses it at every later start until an operator
+ * intervenes, for example by starting it once without the flag.
  */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";

@@ -1,4 +1,10 @@
-/** Decides whether a recovery order may take effect (rule B9), and what the operator should do when there is no leader. */
+/**
+ * Decides whether a recovery order may take effect (rule B9), and what the operator should do when there is no leader.
+ *
+ * Without a platform, a printed order declares all members lost that have no usable files. Members that it holds back
+ * do not count toward a majority if they may lack writes of the survivor. An order that was cancelled does not release
+ * them from an order that is printed later.
+ */
 import { type Configuration, votersOf } from "../../../engine/raft/configuration.ts";
 import { hasMajority, majority } from "../../../engine/raft/quorum.ts";
 import { isLogLessUpToDate, rankSurvivors } from "../../../engine/storage/recovery/survivor-ranking.ts";
