@@ -10,6 +10,48 @@
  * The properties in checks/ are checked after every event. The first violation ends the run.
  *
  * Some seeds run whole server processes instead: see `settingsFromSeed` and lifecycle/lifecycle.ts.
+ *
+ * The TypeScript client, the frontend without its supervisor, and whole members run with our HTTP/2 between them. Only
+ * time, randomness, TCP and the disks are simulated.
+ *
+ * The checks include Raft's safety properties, and the durability of everything that was acknowledged. When a member
+ * replaces its state file or acknowledges a write, a copy of its disk loses power, and must recover. The clients'
+ * history has 500 or more operations. A member that exits or reports damage without an injected fault fails the run.
+ *
+ * Clients call members and frontends with `raft.proto` and etcd's API. They make random use of every option of ranges,
+ * puts, deletes, transactions, watches and leases, and use locks, elections, hashes, users and the alarm NOSPACE. They
+ * set short deadlines, cancel and repeat calls with one lease, outlive their tokens, share a stream among watches or
+ * among the renewals of many leases, and stop reading. Each answer and each refusal must match a model of etcd, which
+ * applies the committed log and shares no code with the store (`src/sim/model/`). A write takes effect once at most,
+ * and never after an error other than "request timed out".
+ *
+ * Members have the default heartbeats and election timeouts, except in lifecycle runs. In some seeds each fsync takes
+ * up to 1 s while the leader fails or all members restart, and a new leader must commit. In others the leader is killed
+ * between two fragments of a watch, or a forwarded write takes effect while its reply is lost.
+ *
+ * Clocks that drift also jump, and one of them is at times years ahead. Every member and every checkpoint must have the
+ * times and authors of the log, and times must never go backwards.
+ *
+ * In two of five seeds, root enables authentication and keeps changing permissions, passwords, prefix quotas and rates
+ * (`src/sim/world/clients/tenants/`). Tenants log in, or call with a missing, outdated or damaged token. Each answer
+ * and each refusal must agree with the model's rights and limits at some point during the call. Pages of the history,
+ * times of revisions, sizes of prefixes and the log feed are compared with the model, too. Passwords are stored
+ * unhashed, because bcrypt takes real time.
+ *
+ * These seeds do not cover TLS, grpc-js, the frontend's supervisor, the limits on memory, JWTs, users named by
+ * certificates, changes of members through a frontend, or `/metrics`. Two thirds of them begin at the latest cluster
+ * version. A sixth rise to it from 5 member by member, and a sixth begin with a log at version 1.
+ *
+ * To reach rare code, seeds choose tiny segments, chunks, steps and index leaves, and shorten the times of leases so
+ * that TTLs get saved. Some seeds set a retention or a storage quota, or end with clients that reach the limits of a
+ * prefix while the leader is cut off or killed. Every checkpoint is read back from what a power loss would leave, and
+ * compared with the log. Segments are damaged while their member runs, and the member must repair them, also when every
+ * member has other values damaged. In some seeds one voter is behind and all others start with damaged files, which
+ * they must rebuild from each other. At the end most keys are deleted, and their disk space must come back. In some
+ * seeds, each read from the leader's disk blocks its process for 3 ms, and it must keep its term during a long read.
+ *
+ * Many bugs show only when two faults meet, such as a full disk and a snapshot. So half of the seeds let faults begin
+ * four at a time, and the summary lists the pairs that happened in the fewest seeds.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { requireDefined } from "../base/assert.ts";

@@ -7,6 +7,9 @@
  *
  * It needs Go, Rust, Node.js and Maven, with which it fetches and builds these programs (a few minutes the first time), and .venv, as make
  * creates it.
+ *
+ * The case `way-out` restores a snapshot of RaftKV with etcdutl, and compares both. ETCD_TOOLS=DIR names the etcd and
+ * etcdutl of another release.
  */
 import { existsSync } from "node:fs";
 import { cp, rm } from "node:fs/promises";

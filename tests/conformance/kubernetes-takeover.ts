@@ -4,6 +4,12 @@
  *   bun tests/conformance/kubernetes-takeover.ts
  *
  * It needs what kubernetes.ts needs, and haproxy on the PATH.
+ *
+ * An API server and clients in Go (`conformance/go/moving/`) call HAProxy, which checks `/readyz` of three members of
+ * etcd and three of a standby, all with mutual TLS. The standby takes over under writes, and no client restarts. Every
+ * acknowledged write must keep its revision. A watch of the API server and a watch of all keys must have every event
+ * once. One lock is held throughout while others wait for it, and one is passed around: neither may have two holders,
+ * and no session may end. The test waits for longer than a session's TTL both behind the fence and after the takeover.
  */
 import { deepEqual, equal, ok } from "node:assert/strict";
 import { join } from "node:path";

@@ -7,6 +7,11 @@
  * It needs root, Go, and on the PATH kubeadm, kube-apiserver and kubectl. conda-forge has them:
  *
  *   micromamba create --prefix ~/kubernetes --channel conda-forge kubernetes-server kubernetes-client
+ *
+ * Three members run in network namespaces beside an API server, with the commands of kubeadm's manifests. The test
+ * fills etcd, moves it to RaftKV in place, kills leaders under writes, forces a new cluster, restores with a bump, and
+ * goes back to etcd. After each move it compares every object and every key, except the API server's own leases. One
+ * step deletes the objects of a namespace, compacts, and brings them back with `undo --from`.
  */
 import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
 import { join } from "node:path";

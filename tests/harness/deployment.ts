@@ -1,4 +1,32 @@
-/** The launcher of clusters: it starts real processes, waits for them, calls them, and ends them. */
+/**
+ * The launcher of clusters: it starts real processes, waits for them, calls them, and ends them. A `Deployment` owns
+ * the directory, ports, command lines and logs of a cluster, and disposing it ends every process. Proxies, volumes and
+ * faults are built on it.
+ *
+ *   await using cluster = await Deployment.create({ style: "etcd", program: earlierRelease("9f757db6") });
+ *   await cluster.bootstrap([0, 1, 2]);
+ *   await cluster.stop([1]);
+ *   await cluster.start(1, { program: EXECUTABLE, flags: ["--snapshot-count=500"] });
+ *   await cluster.call(1, "kv/put", { key: btoa("a") });
+ *
+ * - `program`: `EXECUTABLE` (this build), `earlierRelease(COMMIT)`, `realEtcd()` or any path; each start can name
+ *   another
+ * - `style`: etcd's flags, or native flags; on loopback, `startFrontend` and `startRaft` let a frontend start native
+ *   members
+ * - `tls`: certificates for all ports, and for the clients root, alice and guest
+ * - `namespaces`: a network namespace and a host name for so many members; needs root, `ip`, `tc` and `unshare`
+ *
+ * With namespaces, peer URLs have host names. Each namespace has its own `hosts` and `resolv.conf`, and no route beyond
+ * the test's network. The test's own process calls IP addresses, so start commands with `run` or `spawn`, which put
+ * them into a namespace, too.
+ *
+ * `network.serveNames()` replaces the hosts files with a `NameServer`, which can be silent, slow or stale, or answer
+ * NXDOMAIN. Unit tests start one on a loopback port. `network.move` gives machines other IP addresses, and a `Firewall`
+ * forgets, resets or blocks their connections.
+ *
+ * `one-launcher.test.ts` fails if another file spawns a member's command line, and lists the exceptions. The tests of
+ * the TypeScript client also use `raftkv/testing`, which is part of the product.
+ */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { requireDefined } from "../../src/base/assert.ts";

@@ -6,6 +6,15 @@
  * It replays the kept seed of each bug, or of those with these names or in these files of mutants/. For the bugs that
  * this misses, it searches the seeds --from to --to, and keeps the seed that works, unless --read-only is given.
  * `--to 0` only replays. The exit code is 1 if a bug was not found.
+ *
+ * A bug counts as found only if the same run passes without it. A `ReferenceError` or `TypeError` counts as a broken
+ * patch. A bug with `caughtBy` counts only if the failure has that text. A bug whose line has been edited is reported
+ * as `INVALID`, and a change of timing gives seeds other runs. So after a change of the simulator, run the campaign,
+ * repair such bugs, and commit the new seeds. CI plants only `one-server-commits`, to test `--minimise`.
+ *
+ * If a bug needs many seeds, give it a `focus`: settings that provoke it. `targeting("killLeader")` goes straight to
+ * one fault of `src/sim/faults/targeted-faults.ts`. So the campaign shows that the simulator can find a bug, not how
+ * many random seeds that takes. If a second safeguard makes a bug harmless, remove that too, with `also`.
  */
 import { basename } from "node:path";
 import { parseArgs } from "node:util";

@@ -1,4 +1,4 @@
-/** What the dashboard costs in time and resident memory. It needs a machine that does nothing else: tests/README.md has the command. */
+/** What the dashboard costs in time and resident memory. It needs a machine that does nothing else: tests/bench/README.md has the command. */
 import { expect } from "bun:test";
 import { cpuSeconds, rssMegabytes } from "../bench/process-usage.ts";
 import { processesIn } from "../harness/processes.ts";

@@ -1,6 +1,37 @@
 /**
  * Simulates continuous backup. Each round injects faults into archives, backup agents, clocks and the cluster, then
  * undoes them. `raftkv check` must then pass again.
+ *
+ * The seeds 10, 26, 42 and so on add the real agent, its proofs, restores and the verdict of `check` to the machines of
+ * a lifecycle run. The archive is in memory. These faults take the place of those of a lifecycle run:
+ *
+ * - archives: objects that are damaged, missing, unreadable or undeletable; emptied, full, unmounted or flaky; rolled
+ *   back with the cluster
+ * - agents: stopped or killed; another key; two agents, also with different keys; a second archive, which is given up
+ * - clocks: one or all of members and agents, five years ahead or in 1970, and corrected
+ * - clusters: power cuts; partitions; older copies at most or all members; a single member that returns empty; a
+ *   restored snapshot; a forced cluster
+ *
+ * At the end, the agent stops for good, and the cluster writes on. Restores also read copies of the archive in which an
+ * object is damaged, missing or of another history. The run records the keys of every revision that a member applies,
+ * and checks six properties:
+ *
+ * - Restores are true. A restore gives keys that the cluster had at that revision or time, or refuses. For a time whose
+ *   writes were rolled back, it may give an earlier state of the same history, because no agent may have read them. The
+ *   entries that an archive shares with the cluster, according to `ReadLineage`, are in the cluster's past.
+ * - Histories stay apart. An index and its waypoint identify a state. A revision that differs between histories is not
+ *   restored without a choice.
+ * - Green means proven. If `check` passes, all members serve keys of one history, each archive has an agent, and a
+ *   restore has all writes up to the stated lag. Harm to objects counts from the next proof on. An upload with another
+ *   key counts from the first proof after the next listing. An agent that stops without an error has archived every
+ *   write.
+ * - Gaps are reported. After the remedies, `check` names the latest gap in the kept period, and reports none if there
+ *   is none. It never reports one unless objects or entries were lost.
+ * - Log is kept for archives. No member deletes a log file that an archive needs, however long its agent is away.
+ * - Check passes again within 90 s of the remedies.
+ *
+ * Clients only put keys. Backup runs do not cover the code of S3, directories and encryption, the length of the kept
+ * period, `undo`, or a member that starts from an archive.
  */
 import { WAIT_FOR_MORE_SPACE_MS } from "../../backup/agent/space-guard.ts";
 import { nullIfRaftKvError } from "../../base/errors.ts";

@@ -1,4 +1,9 @@
-/** Lists the faults and rare events of a simulation, and counts how often each happens in a run. */
+/**
+ * Lists the faults and rare events of a simulation, and counts how often each happens in a run.
+ *
+ * A campaign fails if 500 seeds allow one of the `MEETINGS` or `ACCESS_MEETINGS`, and none has it. A stranger is a
+ * caller without any proof, at a member that takes plain text from other machines.
+ */
 
 import type { Timeline } from "../world/timeline.ts";
 

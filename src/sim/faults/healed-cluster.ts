@@ -1,3 +1,9 @@
+/**
+ * Every timeout has a meaning. `runUntil` and `runUntilSettled` violate a property when their time is up, and name what
+ * they waited for. `runAtMost` is for what a correct cluster need not do, such as reaching the best moment for a fault.
+ * Its caller says what a timeout means, and the trace shows that. In lifecycle runs, `requireEventually` fails the run,
+ * and `tests/sim/checks/pending-work.test.ts` forbids dropping the result of `pollUntil`.
+ */
 import type { CommandContent } from "../../engine/kv/commands/command.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ConfigurationChangeOutcome, CommandOutcome } from "../../engine/node/pending-proposals.ts";

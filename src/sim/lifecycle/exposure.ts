@@ -5,6 +5,12 @@
  * Example with three members: m0 is rolled back to an older copy of its files. Every write must survive, because m1 and
  * m2 are an undisturbed majority. Now suppose that m1 was also cut off, so that a write reached only m0 and m2. After
  * the rollback only m2 has that write, and m0 and m1 can elect a leader that lacks it.
+ *
+ * There are two exceptions for the cluster as a whole. A cluster may stay down if a majority has damage beyond values,
+ * unless only state files are hit, at members whose marks are current. `file-copies.ts` and `mixed-damage.ts` never let
+ * it stay down. It may lose writes if a majority has its files from before a rejoin, or if a majority has faults and
+ * one member can have forgotten without a trace: it has an older copy or a clone, or a damaged log and a mark that a
+ * power cut or damage has set back. The summary counts rounds after which the cluster is replaced as `beyondRepair`.
  */
 import { majority } from "../../engine/raft/quorum.ts";
 import type { SimMachine } from "./machine.ts";

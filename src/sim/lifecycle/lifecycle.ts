@@ -3,6 +3,42 @@
  * and failing disks. These faults break the assumptions of the checks in checks/. So the run checks only the responses
  * to clients (clients.ts), the bytes on the volumes (ledger.ts), and the state that each start recovers
  * (obligations.ts). exposure.ts decides which combinations of faults may lose writes.
+ *
+ * A seed that is divisible by 4 starts its members with etcd's flags, under a service manager and an operator who makes
+ * mistakes. A run has a single member, and then a cluster of three or five. Half of the clusters are grown from one
+ * member, as kubeadm does it. Some have authentication, and most have `--auto-rejoin`.
+ *
+ * In each round, random faults hit running and stopped members. Then the operator reverts the faults that can be
+ * reverted. In a cluster, two short rounds come first, each with one damaged file, which no start may give up on. If a
+ * member stays behind while a file with the last copy of a value is missing, the operator creates that file empty.
+ *
+ * - disks: zeroed, stale and misdirected blocks; short and missing files; a lost end of the log, also with a power cut;
+ *   an older state file; the same values damaged at all members but one; EIO, EACCES, EROFS, EMFILE and ENOSPC
+ * - operators: a volume that is missing, mounted late or emptied; an older copy, also at a majority; files copied under
+ *   writes, at one member, most or all; a clone; swapped volumes; a forced cluster, also without a state file or a
+ *   needed value, whose old members return; a retried force beside a leader; a majority without its volumes;
+ *   `--rejoin`, `--restore` or `--force-new-cluster` left in
+ * - machines: stops, kills, power cuts and partitions; a kill or a power cut in the middle of a start
+ *
+ * Besides the above, a run checks:
+ *
+ * - Each start has the term, the vote and the entries that the member has persisted on that volume, or abstains for the
+ *   missing entries (`obligations.ts`). A damaged log is excused only if its mark is damaged, too, or a power cut has
+ *   left the mark at a readable entry. A mark that counts as exact never lags.
+ * - Members with different histories elect no leader together.
+ * - No member removes, cuts or replaces the last intact copy of an acknowledged value, or changes a volume that was
+ *   mounted under it.
+ * - After a force or a restore, also the second of one backup, puts get revisions that no former cluster gave out, and
+ *   reads of those fail.
+ * - No linearizable read lacks an acknowledged write. A caller without a login gets no keys and no files, whatever
+ *   state the member is in.
+ * - Faults at a minority do not stop writes, depose an unharmed leader, or leave a second cluster running. A duplicate
+ *   exits.
+ * - At the end of the round, every member votes and returns every value of which a copy was left. A set-aside copy
+ *   counts only if its `.keys` file is intact up to its record, or has its record and that of the next value.
+ *
+ * Lifecycle runs do not cover the parsing of flags, TLS, the secret's file, conversions from etcd, earlier cluster
+ * versions, or a mount between a member's check of its directory and the next system call. `--open` does not play them.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { requireDefined } from "../../base/assert.ts";

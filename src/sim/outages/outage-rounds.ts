@@ -2,6 +2,19 @@
  * Checks liveness under DNS and address faults. A connected majority with intact files must serve within a deadline,
  * and none of its members may exit. As in TigerBeetle's simulator, the faults persist during the check. Healing first
  * would hide bugs in which a member is stuck until the fault ends.
+ *
+ * In the seeds 14, 30, 46 and so on, the members of a lifecycle run have host names. The real resolver, dialer and
+ * client choose their addresses and connections. In each round a minority is killed, paused or cut off, and up to three
+ * of these events hit the others:
+ *
+ * - names: a name server that is silent, slow, stale or knows no names; a dead address beside a live one
+ * - addresses: one member or all move, with or without a reboot; members swap addresses; another cluster gets a former
+ *   address
+ * - connections: forgotten by a firewall; reset; left open by machines that reboot
+ *
+ * A majority serves: each of its members accepts a write within 10 s, and none exits, while the faults stay. Only when
+ * all members have moved are their names corrected, after 5 s. Outage runs do not cover TLS, frontends, or the protocol
+ * of DNS.
  */
 import { check } from "../checks/violation.ts";
 import type { NetworkFault } from "../faults/fault-kinds.ts";

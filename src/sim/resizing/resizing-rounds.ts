@@ -5,6 +5,14 @@
  *   (service-clients.ts)
  * - no pod is in a crash loop (stateful-set.ts)
  * - the desired size is reached, and no member is removed needlessly (installation.ts)
+ *
+ * In the seeds 18, 50, 82 and so on, up to five members with `--auto-join` are the pods of a simulated StatefulSet.
+ * Each round has one event: a resize, a rollout, a silent pod, a deleted or returning volume, a deleted record, a lost
+ * majority, or the loss of all volumes. Beside it, the API server is down or loses answers, names fail or mislead, and
+ * pods lose power at a random change of a file. The operator takes commands from the log, and never removes an order.
+ *
+ * The desired size must be reached within a minute after the faults. Resizing runs do not cover TLS, users, archives,
+ * or earlier releases.
  */
 import { RESIZING_EVENTS } from "../faults/fault-kinds.ts";
 import type { OutcomeCounts } from "../lifecycle/clients.ts";

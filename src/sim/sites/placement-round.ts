@@ -1,6 +1,9 @@
 /**
  * Checks both sides of rule E19 on whole members: the leadership does not move among equals, however slow they are, and
  * leaves a sick leader within 30 s.
+ *
+ * In the seeds 11, 43, 75 and so on, all machines first get slow links or stand still for a part of each second. Then
+ * only the leader's machine does.
  */
 import { defaultConfig } from "../../base/config/config.ts";
 import { check } from "../checks/violation.ts";

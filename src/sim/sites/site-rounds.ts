@@ -1,6 +1,10 @@
 /**
  * Checks rule E18 on whole members with the default timeouts. They stand at sites with unequal round trips of up to half
  * a second. A leader must be elected and stay, and its loss may cost only two terms.
+ *
+ * The seeds 15, 47, 79 and so on have three sites, with round trips from 2 ms on. In each round the leader goes silent,
+ * is killed or stops, or all members restart, or the distances change. The term must not rise without a fault. The
+ * links lose no packets.
  */
 import { defaultConfig } from "../../base/config/config.ts";
 import { check } from "../checks/violation.ts";

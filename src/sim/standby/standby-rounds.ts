@@ -1,6 +1,42 @@
 /**
  * Simulates a standby cluster. Each round injects faults into the source, the standby and the replication agents, then
  * undoes them. The standby must then catch up.
+ *
+ * The seeds 22, 54, 86 and so on have two clusters, a source and its standby, and run the real code of `raftkv follow`.
+ * Steps are small, so most loads are staged. Clients change the source's keys, leases and users. Each run ends with a
+ * takeover.
+ *
+ * - agents: stopped or killed; two at once; restarted in a loop; away until the source is far ahead, or has compacted
+ * - both sides: crashes, power cuts and partitions, also during a load
+ * - the standby: a full disk; the alarm NOSPACE; a damaged staged part; a member that rejoins during a load
+ * - the source: restored, rolled back or emptied, and then written to and compacted; lost
+ * - takeovers: killed and repeated; aborted; a lifted fence, also out of sight; a new user behind the fence; a source
+ *   that stops too early, restarts, is mistaken for lost, or returns; a member of the source that is only cut off
+ *
+ * The run looks at the state of every member after each entry, and calls the standby as a client. It checks these
+ * properties:
+ *
+ * - Standby is true. Its members have and serve only keys that the source had at that revision. Their hashes agree, and
+ *   no difference is reported. It has every write up to the time that it reports.
+ * - Last copy is kept. A source that has lost writes does not replace the standby's data before `--reload`.
+ * - Rights. The standby gets no keys that are newer than its users, unless its notes say so.
+ * - Source is spared. A process has one watch of the source, without fragments, and an agent's does not begin far
+ *   behind. All agents together ask for four snapshots at once, and then one in 5 s. They ask for fewer in a restart
+ *   loop, and make no call for a full standby.
+ * - Leases have the source's TTLs, and their whole time at the opening. A source that a supervisor restarts renews none
+ *   after that.
+ * - Standby is passive. Only steps change keys, leases and users. Writes, renewals and linearizable reads fail.
+ * - Standby catches up within 90 s of the remedies. It may ask for `--reload` only if the source has changed its
+ *   history.
+ * - Takeover is safe. The standby opens only when no member of the source listens. Unless the source is lost, it then
+ *   has the source's keys, leases and users, and the acknowledged writes. It is sealed only with what the source had
+ *   behind its fence, and not after the fence is lifted. After an abort the source takes writes, and after a takeover
+ *   it does not. The revisions of a lost source are not used again, and the standby has the writes that the plan of
+ *   `--source-is-lost` promises.
+ *
+ * The source is RaftKV. Standby runs do not cover etcd's own behaviour, TLS, logins with passwords, `--stopped`, or
+ * changes of members. A source that loses writes always keeps a key of its new history: without such a trace, the loss
+ * looks like a missed compaction.
  */
 import { nullIfRaftKvError } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";

@@ -1,3 +1,9 @@
+/**
+ * In three of five seeds, the thresholds in `src/engine/kv/store/tuning.ts` are tiny, so that skip pointers, postponed
+ * deletions, radix sorts and the like run on a few keys. So are those in `src/base/load-thresholds.ts`: the windows of
+ * connections, and the batches of forwarded writes and of lease timers. Add a new threshold to one of these files, and
+ * the compiler asks for its value in this file.
+ */
 import { withLoadThresholds, type LoadThresholds } from "../../base/load-thresholds.ts";
 import { withAlgorithmThresholds, type AlgorithmThresholds } from "../../engine/kv/store/tuning.ts";
 

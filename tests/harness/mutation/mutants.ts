@@ -10,6 +10,23 @@
  * An interrupted run continues if the commit is the same and the tree is clean (run-directory.ts). The exit code is 1 while a
  * mutant survives that has no reason in survivors.txt, or in harmless.txt for the simulator. A reason changes no count of
  * found mutants.
+ *
+ * A mutant changes an operator, negates a condition, removes a statement or swaps two calls. The judges are tests and
+ * seeds of CI that execute the changed code, the cheapest first:
+ *
+ * 1. the quick tests of the area;
+ * 2. its slow tests;
+ * 3. the 5 of the seeds 1 to 100 that execute that code most often.
+ *
+ * A mutant that makes a test hang, or exceed its limit of CPU time or memory, counts as found. A failure that may be a
+ * timeout counts only if the test then passes without the mutant, and fails with it again. The executable is not
+ * mutated and other tests are not run, so CI may notice more than the score says.
+ *
+ * The verdicts in survivors.txt and harmless.txt are model-labelled. Tests were written for the survivors of earlier
+ * samples.
+ *
+ * To test for a survivor, use the `scripted-*.ts` files in `server/lifecycle/`, `backup/agent/` and
+ * `client/sdk/sessions/`. They run the real code in virtual time, among servers whose answers the test sets.
  */
 import { hash } from "node:crypto";
 import { appendFileSync, existsSync, readFileSync } from "node:fs";

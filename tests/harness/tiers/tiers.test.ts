@@ -17,9 +17,11 @@ const RECORDER = /\/record(-\w+)?\.(ts|sh)$/;
 
 const PATHS = filesOf("tests/**/*.{ts,tsx,js,cjs,mjs,py,go,sh}").filter((path) => !path.endsWith(".d.ts"));
 const SOURCES = new Map(PATHS.map((path) => [path, read(path)]));
-/** Benchmarks belong to no tier. The README has the command of each. */
+/** Benchmarks belong to no tier. Their README has the command of each. */
 const BENCHMARKS =
-  /^## Published numbers$.*?^## /ms.exec(read("tests/README.md"))?.[0].match(/(?<=`)(make|bun) [^`]*/g) ?? [];
+  /^## Published numbers$.*?^## /ms
+    .exec(read("tests/bench/README.md"))?.[0]
+    .match(/(?<=`)(make|bun) [^`]*/g) ?? [];
 const COMMANDS = [
   read(".ci/run"),
   read("bunfig.toml"),

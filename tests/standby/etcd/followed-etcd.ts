@@ -1,4 +1,12 @@
-/** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak ARGS=conformance/standby` with all. */
+/**
+ * A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak
+ * ARGS=conformance/standby` with all.
+ *
+ * The stories follow and take over etcd 3.4.23, 3.5.21, 3.6.5 and 3.7.4: with users, mutual TLS, load balancers,
+ * restarts and rolling upgrades. The sample of `make test-long` uses 3.4 and 3.7. `realEtcd("3.4")` unpacks the package
+ * of Debian 12, and the others are built from their Go modules. `make differ ARGS=-follow` adds random calls and
+ * faults.
+ */
 import { join } from "node:path";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { hasErrorName } from "../../../src/client/core/classify.ts";

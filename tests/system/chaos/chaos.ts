@@ -10,6 +10,20 @@
  *
  * Run i uses the given seed plus i. The seed decides which faults occur, but not how the processes are scheduled, so a
  * failure may not appear again.
+ *
+ * Three clients of etcd's API stay with each member, and send puts, deletes, ranges and transactions over several keys.
+ * Porcupine judges them (judge/). Its model has revisions, and accepts a write only if the watches saw exactly its
+ * events. A call that timed out may take effect at any later time, or never; a refused call must have no effect. Every
+ * response header must name the member that was called, and the watches at all members must agree. Failed calls at
+ * surviving members are counted, but not judged, because a member that is cut off has to fail them. A failed run keeps
+ * its history and Porcupine's picture of it. Before each campaign, the judge must reject the deliberately wrong
+ * histories of `judge_test.go`.
+ *
+ * Other clients call the original API at the frontend and the members. chaos.test.ts has only these, and needs no Go.
+ *
+ * The kernel narrows the links of a member to 1 to 4 Mbit/s, blocks its port for other members, or drops its packets in
+ * one direction. Without the tools or the right for that, the run says that it skips these faults. A new fault is an
+ * entry in faults.ts and a card in plan.ts.
  */
 import { PATIENT } from "../../harness/settings.ts";
 import { print, refuse } from "../../harness/driver.ts";

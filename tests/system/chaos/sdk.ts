@@ -5,6 +5,10 @@
  *
  * The default is one run of five minutes. The seed decides the faults, but not how the processes are scheduled. No call has a deadline,
  * so each must succeed, and the verdicts compare only counts and revisions.
+ *
+ * `make chaos` begins with this run. The client's counters must be exact, its watches must have every revision once,
+ * and a lock holder that was paused must not write after it has lost the lock. The four programs of `docs/clients.md`
+ * run beside it on Node.js, with `raftkv-client` installed outside the checkout. sdk-programs.ts has their checks.
  */
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

@@ -1,4 +1,20 @@
-/** Callers try to get more than their rights, at real processes with TLS and users. */
+/**
+ * Callers try to get more than their rights, at real processes with TLS and users.
+ *
+ * The other tests of security, with paths from tests/:
+ *
+ * - refused certificates, floods of handshakes: `net/grpc/tls/tls.test.ts`
+ * - weak keys and signatures; needs OpenSSL 3: `net/grpc/tls/tls-algorithms.test.ts`
+ * - changing to TLS and to another CA: `system/cluster/tls.test.ts`
+ * - etcd's URLs and TLS flags: `system/cluster/etcd-ports.test.ts`
+ * - old tokens, revoked roles: `conformance/any-etcd/auth.test.ts`
+ * - password guessing: `auth/passwords.test.ts`
+ * - users across StartRaft, no secrets in logs: `system/cluster/users.test.ts`
+ * - clients in Go, Python, Rust and Node.js: `conformance/logins.ts`
+ * - the programs in `docs/clients.md`: `conformance/clients.ts`
+ * - the auth tests of the Go and Node.js clients: `conformance/auth-suites.ts`
+ * - members without TLS recognise each other: `system/cluster/shared-secret.test.ts`
+ */
 import { beforeEach, expect } from "bun:test";
 import { connect } from "node:tls";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";

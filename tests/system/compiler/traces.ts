@@ -4,6 +4,20 @@
  *   bun tests/system/compiler/traces.ts [--seeds N] [--from SEED] [--jobs N] COMPILER COMPILER
  *
  * Without --from, the first seed is random. Any 32 seeds in a row have all kinds of runs.
+ *
+ * CI compares 16 fixed seeds, of all kinds. `make soak ARGS=compiler` has these parts:
+ *
+ * - `compiler/traces`: 1,000 new seeds give the same traces with `aot` and `jit`
+ * - `compiler/hardened-seeds`: 96 new seeds give the same traces with `hardened` and `aot`
+ * - `compiler/hardened-parsers`: the tests of HTTP/1, HTTP/2, HPACK, gzip and protobuf pass when they are compiled with
+ *   all hardening
+ * - `compiler/hardened-differ`: the hardened build answers random calls as etcd does
+ *
+ * The hardened build (`RAFTKV_COMPILER=hardened`) checks the compiler's assumptions while it runs, and aborts where one
+ * is wrong. It is half as fast. The shipped build has only its checks of array bounds, which cost less than a tenth of
+ * a member's CPU time.
+ *
+ * The tests in this folder try the executable's libraries, and a cluster of both kinds of build.
  */
 import { availableParallelism } from "node:os";
 import { parseArgs } from "node:util";

@@ -1,3 +1,18 @@
+/**
+ * Chaos, torture, outages and upgrade bring their faults and their kinds of calls. This folder runs their clients, and
+ * judges what these have seen.
+ *
+ * - `load.ts`: runs clients until they are stopped
+ * - `ledger.ts`: for keys with one writer at a time: records each write as acknowledged, unknown or failed, and finds
+ *   lost writes, invented values and stale reads
+ * - `history.ts`: for keys that clients compete for: records each call with its times
+ * - `watcher.ts`: watches one member through restarts, and checks its headers and the order of its events
+ * - `verdict.ts`: judges whether a history is linearizable, and whether members have the same keys and events
+ *
+ * A torture test passes its setup and its round to `tortureTest`, which adds the writers and the last audit. Outages
+ * take only the lost writes from the ledger, and compare them with etcd's (../outages/verdict.ts).
+ */
+
 /** The clients of a test, from their start until their last call has ended. A client that rejects fails the test. */
 export class Load {
   readonly #stopping = new AbortController();

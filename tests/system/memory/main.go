@@ -2,6 +2,20 @@
 // crash, pause and catch up. It fails if a process is killed, an acknowledged write is lost, or a small client is not served. It needs root.
 //
 // With -methods, it overloads each method of the API instead (methods.go).
+//
+// A round of 8 s sends up to three heavy loads, and half of the rounds add a crash, a pause, a lagging member, a backup
+// agent or a standby. The small client must be served within a minute of load, and every member must have the
+// acknowledged writes. In a container, the program needs `--privileged --cgroupns=host`.
+//
+//	make build && cd tests
+//	go run ./system/memory -limit 64 -for 20m -seed 7
+//	go run ./system/memory -only json-writes@leader+swaps@follower+lag     # one round; loads.go and faults.go have the names
+//
+// Only cgroup v2 counts socket buffers, which the loads `json-writes` and `frozen-…` fill. The simulator does not model
+// that memory.
+//
+// Each round prints the peak anonymous memory of the members and the frontend, and how its calls have ended. In a
+// quarter of its seeds, the simulator gives each process a tiny budget, and checks that no call keeps waiting for it.
 package main
 
 import (

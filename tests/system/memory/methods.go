@@ -1,5 +1,17 @@
 package main
 
+// With `-methods`, the program overloads each method of `src/net/methods.ts` in turn, except those that only members
+// may call. It fails for a method that has no load in `method_loads.go`. Each load has 300 callers. It runs at two
+// single members with 120,000 keys, 40,000 leases and 1,000 users and roles. One of the two has a tenth of a core. A
+// run fails if a member is killed, or if the small client is not served within a minute. Calls that would change the
+// membership name no real member, so they are refused.
+//
+//	go run ./system/memory -limit 128 -methods . -round 1s                            # as in CI
+//	go run ./system/memory -limit 128 -methods 'KV/Range|Hash' -round 10s -quiet-machine
+//
+// Each load prints the longest wait of the small client. With `-quiet-machine`, a wait of more than a second at the
+// member without a CPU limit fails the run.
+
 import (
 	"context"
 	"encoding/json"

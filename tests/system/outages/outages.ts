@@ -1,4 +1,54 @@
-/** `make outages`: runs seeded schedules of everyday events on etcd and on RaftKV, and compares them. tests/README.md has the method. */
+/**
+ * `make outages` runs the same schedules of everyday events on etcd and on RaftKV, and prints a table in Markdown. It
+ * needs root, Go, `nft`, `strace` and the git history. Use a machine that does nothing else: the output says how busy
+ * it was, and how late the client itself was.
+ *
+ *   make outages                                                # seeds 1 to 100, one run for each core
+ *   make outages ARGS="--seeds 1-20,35 --list"                  # only print the schedules
+ *   make outages ARGS="--kinds swapped-ips,crash --parallel 1"  # only these events of the schedules
+ *   make outages ARGS="--programs etcd,dist/raftkv-95f98a20"    # etcd, raftkv (this build), or paths
+ *   make outages ARGS="--results dist/outages.jsonl"            # continue a run; a new build reuses etcd's results
+ *
+ * A seed gives two events, each at one, two or all of three members. All kinds are equally frequent, and events/ has
+ * their steps. Even seeds have mutual TLS, and so do those that change certificates. Both programs get the same flags,
+ * etcd's default timings, names in the peer URLs, and two name servers. A member that fails is started again after 5 s,
+ * as by systemd.
+ *
+ * Every 200 ms, the client begins a put at each member that the schedule does not keep down. It renews a lease at each
+ * once a second. Calls have a timeout of 5 s.
+ *
+ * - pause: the gaps of more than 300 ms in which no member acknowledges a put, each less the usual 200 ms, from the
+ *   event until the recovery
+ * - while a majority is up: the pause without the time in which the schedule keeps two members stopped, paused or cut
+ *   off. The time to stop and to start counts
+ * - at the worst member: the same for the puts at one member, also without the time in which that member is kept down.
+ *   It is not judged
+ * - lost writes: acknowledged puts that a linearizable read at any member lacks afterwards, unless the event itself may
+ *   have destroyed every copy
+ * - recovered: no step of the operator has waited for 30 s, and within 30 s of the last, every member has served eight
+ *   puts in a row and a renewal
+ *
+ * The run exits with 1 unless RaftKV meets these goals, and with 2 if a schedule could not run. With `--no-times`, as
+ * in `make test-long`, it judges only the first two, and waits for 60 s.
+ *
+ * 1. It loses no write in an event in which etcd loses none.
+ * 2. It recovers wherever etcd recovers without a loss.
+ * 3. In no kind of event is its median pause more than 1 s longer than etcd's.
+ * 4. Its pauses while a majority is up add up to at most a third of etcd's. Only events from which both recover count.
+ * 5. Each failover without DNS takes less than 1 s.
+ *
+ * For each event in which RaftKV does worse, the run prints the command that repeats it, and keeps the members' logs
+ * and `operator.log`. `--keep-logs` keeps all. After a loss or without a recovery, the next event gets a new cluster.
+ *
+ * The comparison has these limits:
+ *
+ * - No clock steps, because etcd's cannot be changed apart from the machine's. The simulator has such steps.
+ * - RaftKV is upgraded from its last release, but etcd restarts with the same version.
+ * - Each volume is a tmpfs with a few hundred keys, and a power cut keeps unsynced writes. `strace` makes a disk slow,
+ *   and signals limit the CPU.
+ * - Two members that are put back to copies start one after the other. Started together, they can outvote the third in
+ *   either program.
+ */
 import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { availableParallelism, cpus, tmpdir } from "node:os";
 import { basename, dirname, join, resolve } from "node:path";

@@ -2,6 +2,11 @@
  * Flips bits in all kinds of files of three running members under load, and kills one now and then (G6, P13). Nothing that was
  * acknowledged may be lost, nothing wrong served, and no member may end. No command repairs anything: in the end all files must be
  * intact by themselves, and all members must have the same hash.
+ *
+ * By default, it flips 500 bits. It damages values, keys files, logs, checkpoints, state files, commit hints and users
+ * files while clients write, read, watch and compact. After every 70 flips it kills a member and starts it again. Each
+ * value is spared at one member, and no bit is flipped while a member is away. At the end `raftkv inspect` must find no
+ * damage.
  */
 import type { Random } from "../../../src/base/random.ts";
 import type { Deployment } from "../../harness/deployment.ts";

@@ -1,4 +1,13 @@
-/** Checks that no process holds memory, slots or entries for calls that have ended (rule I3). */
+/**
+ * Checks that no process holds memory, slots or entries for calls that have ended (rule I3).
+ *
+ * Each budget, queue and table of pending calls declares itself with `declarePendingWork`. After the random faults and
+ * after each targeted fault, the watchers disconnect, and each declared count of each process must reach zero within 20
+ * s. Lifecycle runs do the same after each round that the cluster survives, and their variants at their end.
+ * `tests/sim/checks/pending-work.test.ts` fails for a file with a collection whose name says that its items wait,
+ * unless the file declares something or is listed with a reason. Memory that is charged to a stream is audited only
+ * once the stream has closed.
+ */
 import type { PendingWork } from "../../../base/process/pending-work.ts";
 import type { HostProcess } from "../../world/os/host-process.ts";
 import type { TcpNetwork } from "../../world/os/tcp-network.ts";

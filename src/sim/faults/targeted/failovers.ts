@@ -1,6 +1,13 @@
 /**
  * Clients work at full speed in a healthy cluster, while one member or frontend after another fails. Clients that have
  * not called the failed process must notice nothing but a pause (checks/availability.ts).
+ *
+ * The process stops, crashes, pauses or is cut off. Only this phase of a run checks these two properties:
+ *
+ * - No false error. Every call with 2.5 s is served, unless it went to the process that failed. Runs whose members
+ *   cannot recognise a retry check this only between failures.
+ * - No queue key without a living call or holder. A key may stay only if the called process has crashed, or if the key
+ *   was first before the client's departure could take effect.
  */
 import { SimClient } from "../../world/clients/client.ts";
 import { runLockContender } from "../../world/clients/contender.ts";

@@ -2,6 +2,20 @@
  * Replaces the global timers, clocks, random numbers and sockets, so that production code runs unchanged in virtual
  * time. Each replacement calls the original unless a simulated process is running. Only a program that simulates
  * installs them, so members and frontends pay nothing.
+ *
+ * `AsyncLocalStorage` tells which process is running. The sockets are `Bun.connect` and `Bun.listen`. Code that runs in
+ * a simulation must allow for these limits:
+ *
+ * - Code that calls a member must run in a process: `process.run(…)`. Otherwise it uses real timers and sockets.
+ * - State in a module variable is shared by all simulated processes. Put it into a `ProcessLocal`
+ *   (`src/base/process/process-local.ts`).
+ * - Draw random bytes from the global `crypto.getRandomValues`. An import from `node:crypto` cannot be replaced, and
+ *   neither can `new Date()`.
+ * - TCP delivers in order, splits and joins writes, has small buffers, stalls and resets. It never loses, repeats or
+ *   reorders a single message, so wrappers of each member's `Transport` and `LeaderLink` do that
+ *   (`src/sim/world/network.ts`).
+ * - grpc-js stalls in virtual time, so the TypeScript client gets a small channel over our own gRPC client
+ *   (`src/sim/world/clients/programs/sdk-channel.ts`).
  */
 import type { SocketHandler } from "bun";
 import type { Timer } from "../../../base/clock.ts";

@@ -1,3 +1,9 @@
+/**
+ * Strikes every kind of call of the client at each message with an abort, `close()` or a dead member, and then looks
+ * for sockets, timers, watchers and renewals. SEED=N chooses other timings.
+ *
+ * The other tests of this folder run the client on Node.js and Bun with narrow links and wrong certificates.
+ */
 import { expect } from "bun:test";
 import { Deployment } from "../../../harness/deployment.ts";
 import { longTest } from "../../../long-test.ts";

@@ -1,5 +1,21 @@
 package main
 
+// With `-follow`, the calls go only to three members of etcd, and three members of RaftKV follow them with `raftkv
+// follow run`. The calls include transactions that change a key twice, leases that expire, compactions, and changes of
+// users and of authentication. In each round, the follower, or one or all members of a side, are killed under these
+// calls. Sometimes a second follower runs while the first is paused or killed, and sometimes etcd compacts revisions
+// that the standby lacks. In every tenth round, these revisions delete all keys. If the follower then stops because it
+// cannot tell deleted keys from lost ones, the differ runs `--reload`.
+//
+// After each round, the differ reads both sides itself. It compares the events of the round in their order, all fields
+// of the keys at several revisions, the leases with their granted TTLs and keys, and the users, passwords and roles.
+// The run also fails if `raftkv follow status` reports a difference, or if the standby loads a snapshot that no
+// compaction explains. It ends with a takeover under writes, compares each member with etcd's last state, and prints
+// the numbers of comparisons, kills and loads. A seed does not repeat a run, because timing decides which calls fail.
+//
+//	make differ ARGS="-follow -for 10m"
+//	make differ ARGS="-follow -for 10m -etcd /usr/bin/etcd"    # another version of etcd
+
 import (
 	"encoding/json"
 	"fmt"

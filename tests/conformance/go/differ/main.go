@@ -5,6 +5,27 @@
 //
 // ETCD and RAFTKV are executables. The exit code is 1 for a difference, or a member that ends by itself, and 2 if the test could not
 // run. The order of the calls in a burst depends on timing, so only the calls before the first burst are always the same for a seed.
+//
+// Every field of the answers is compared. The member that is called is never stopped, so no call may fail. A run takes
+// a minute unless -for is given, and prints its seed, which is random without -seed. `make conformance` runs it for a
+// minute with seed 1, and `make soak` for five minutes with a new seed.
+//
+//   - Keys and leases. Puts, ranges, nested transactions and compactions, some with invalid arguments. The calls of a
+//     burst run at RaftKV all at once, and then at etcd in the order of their revisions.
+//   - Watches replay old revisions, or stay open for long and move from member to member. Some read slowly.
+//   - Expiry. A short lease must end with its keys and events, and not early, while a renewed one stays.
+//   - Users. Users and roles change, authentication is enabled and disabled, and users call with and without rights or
+//     valid tokens.
+//   - Locks and elections. Clients wait, give up, lose their leases, proclaim, observe and resign.
+//   - Short deadlines. A call must get etcd's answer or expire, and must not expire early. Some calls with 10 ms must be
+//     served.
+//   - Habits, on a second pair of clusters whose tokens expire soon. A held lock is tried again and again with one lease.
+//     A client logs in once, and outlives its token's lifetime and the leader.
+//   - JSON. About one call in seven goes through the gateway, and must get the same status and JSON value.
+//   - `HashKV` is compared with etcd before the first compaction, and among the members afterwards.
+//
+// A difference prints the call and both answers, and keeps the data and logs. The test cannot run if, for example, the
+// machine stalls for longer than a lease. Where etcd has a bug, a comment says what is not compared.
 package main
 
 import (

@@ -4,6 +4,46 @@
  *   bun tests/engine/storage/releases/record.ts COMMIT EXECUTABLE
  *
  * Needs git, tar, pgrep, etcdctl and the default ports. The archive of a release is made once: the tests rely on its content.
+ *
+ * This folder has an archive of files that each release has written: state directories, backups, an export and, from
+ * 0.3 on, a continuous backup. The paths below begin in tests/. `backup/archive/format-1/` is an earlier continuous
+ * backup, and never changes either.
+ *
+ * From 0.4 on, a release also leaves these. The first two have a `record.ts` of their own. The list says what this
+ * build must do with each:
+ *
+ * - `standby/releases/`: continue a standby of etcd from each stage: loading, following, held, fenced, sealed and open
+ * - `engine/kv/released-log/`: apply its entries with the same results, hashes and lineage. The log of 0.1 is there,
+ *   too
+ * - `release/programs/`: compile and run a program that uses every export of its client (`make npm`)
+ *
+ * From 0.5 on, a log and a program have only what their release adds. 0.6 and 0.7 have no program, because their
+ * clients add no export. 0.7 has no log, because it adds no kind of entry.
+ *
+ * These long tests take releases from the git history. The list says what this build must do with each:
+ *
+ * - `system/upgrade/killed-clusters.test.ts` (0.1 to 0.8): start a killed cluster of three with all its keys,
+ *   revisions, leases and users, with one member behind and one missing
+ * - `system/upgrade/marker-files.test.ts` (0.5): start on a directory with each marker file, such as `retired` or
+ *   `server_N.forced`, and serve, wait or refuse as the marker requires
+ * - `engine/storage/recovery/released-readers.test.ts` (0.8): recover no less from 200 randomly damaged directories;
+ *   `DIRECTORIES=10000` tries more
+ * - `release/released-chart.test.ts` (0.5 to 0.8): accept every value of its chart, and keep its objects and their
+ *   immutable fields
+ * - `release/monitoring/alerts.test.ts` (0.5 to 0.8): keep the names and labels of its alerts
+ * - `release/released-programs.test.ts` (0.8): compile its tests and examples with the current declarations of the
+ *   client
+ * - `release/released-types.test.ts` (0.8): export every type of its client, and functions that are assignable to its
+ *   declarations
+ *
+ * The directories with marker files are not in an archive, because a member treats unpacked files as a copy. The
+ * release's executable writes them during the test. If a marker needs a bug, Kubernetes or an exactly timed crash, the
+ * test calls the release's function that writes it. 0.6 to 0.8 add no marker file.
+ *
+ * Add a new release to these tests and to `backup/present-keys.test.ts`. It replaces the previous release in
+ * `LAST_RELEASE` of the Makefile, in `system/outages/outages.ts`, in `release/kubernetes/node.ts` and in
+ * `harness/deployment.test.ts`. If a release has the cluster version of this build, `make upgrade` also takes a fully
+ * upgraded cluster back to it.
  */
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,6 +1,38 @@
 /**
  * Does the mistakes of operators and the faults of disks to clusters of one, three and five members, under load. The clusters run side by
  * side, because a round mostly waits. FAULTS=NAME,… and MEMBERS=N,… select among the faults and the sizes.
+ *
+ * Each member has a writer and a reader. By default, there are 200 rounds. A round causes one fault at running or
+ * stopped members, takes it back, and starts the members that have exited.
+ *
+ * - damage in any kind of file, at a minority: `zeroed-block`, `stale-block`, `misplaced-block`, `cut-file`,
+ *   `missing-file`
+ * - damage while other members are behind: `lost-log-end`, `last-copy`
+ * - errors, at any number of members: `chown`, `chmod`, `EIO`, `EROFS`, `read-only-mount`, `ENOSPC`, `EMFILE`
+ * - volumes: `missing-volume`, `late-mount`, `foreign-mount`, `back-after-rejoin`, `older-copy`, `rolled-back-majority`
+ * - identities: `clone`, `swapped-directories`, `swapped-addresses`
+ * - commands: `flag-left-in`, `restored-twice`, `forced-cluster`
+ *
+ * - No answer is wrong. Every read, and the former value of every put, must match the acknowledged writes. Revisions
+ *   never go back.
+ * - Everything is served again within a minute. All members must then vote, return all keys and have the same hash, and
+ *   `raftkv inspect` must find damaged files repaired.
+ * - A volume that is mounted under a member keeps every byte.
+ * - Each failed call is explained. During a round, a faulty member may be unreachable or unavailable. Other members may
+ *   be unavailable only if the round has a faulty leader, a faulty majority or an election. "No space" needs `ENOSPC`
+ *   or `EMFILE`, and `DATA_LOSS` needs damage at a single member. Any other failure fails the run, so use a machine
+ *   that is not overloaded.
+ *
+ * The run leaves out "What can still lose writes" of docs/recovery.md, power cuts, and overlapping rounds. A single
+ * member gets no writes while its files are damaged, and gets the bytes back if it has not repaired them. Clients avoid
+ * a member that cannot tell a missing volume from its first start.
+ *
+ * As root, each volume is a tmpfs in a private mount namespace, members run as `nobody`, and `strace` injects `EIO` and
+ * `EROFS`. Otherwise renames stand in for mounts, and the summary lists the skipped faults. A failed round keeps the
+ * members' logs and files, and its steps in `operator.log`. The run continues with a new cluster.
+ *
+ *   FAULTS=clone,EIO MEMBERS=3 bun tests/system/torture/torture.ts mistakes --rounds 10
+ *   RAFTKV_LONG_TESTS=1 bun test tests/system/cluster/mistakes.test.ts     # the cases that have found faults
  */
 import { Random } from "../../../../src/base/random.ts";
 import { OperatedDeployment } from "./operated-deployment.ts";
