@@ -9,6 +9,8 @@ export const ROOT: string = join(import.meta.dir, "../../..");
 export interface Example {
   /** On one line, without the prompt and the comment. */
   readonly command: string;
+  /** The comment after the command, without the "#". */
+  readonly comment: string;
   /** The lines that the page shows below the command. */
   readonly output: string;
 }
@@ -35,7 +37,8 @@ export function commandsIn(text: string): readonly Example[] {
   const examples = blocksIn(text, "").flatMap((block) => block.split(/^ *\$ /m).slice(1));
   return examples.map((example) => {
     const [line = "", ...output] = example.replaceAll(/\\\n */g, "").split("\n");
-    return { command: line.replace(/ +# .*/, ""), output: output.join("\n").trim() };
+    const [command = "", comment = ""] = line.split(/ +# /);
+    return { command, comment, output: output.join("\n").trim() };
   });
 }
 

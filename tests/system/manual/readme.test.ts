@@ -24,13 +24,25 @@ const COMMANDS = commandsIn(README);
 
 /** Does what the command does, but without the network, a second build, or data in the checkout. Resolves to its output. */
 async function enter(terminal: Terminal, command: string): Promise<string> {
-  const { directory } = terminal.deployment;
+  const { deployment } = terminal;
+  const { directory } = deployment;
   if (command.startsWith("make ")) {
     const recipe = await dryRun(terminal, command);
     if (command !== "make run") return "";
     expect(recipe).toEndWith("./dist/raftkv --start 3");
     await symlink(join(directory, "bin"), join(directory, "dist"));
     await terminal.enter("raftkv --start 3");
+  } else if (command === "bun install") {
+    await terminal.run("cd checkout && bun install --dry-run --frozen-lockfile");
+  } else if (command === "bun test") {
+    // The whole suite would include this test.
+    const report = await terminal.run("cd checkout && bun test tests/engine/raft/election.test.ts");
+    expect(report).toContain(" 0 fail");
+  } else if (command.startsWith("kill -CONT ")) {
+    const paused = await terminal.run("echo $leader");
+    expect([0, 1, 2].flatMap((n) => deployment.pids(n))).toContain(Number(paused));
+    await terminal.enter(command);
+    await terminal.repeat(`raftkv status | grep ' follower .* ${paused} '`);
   } else if (command.endsWith("pip install grpcio-tools")) {
     await symlink(join(ROOT, ".venv"), join(directory, ".venv"));
   } else if (command.startsWith("npm install ")) {
@@ -45,7 +57,11 @@ function dryRun(terminal: Terminal, command: string): Promise<string> {
 }
 
 longTest("the commands and programs of the README do what it says, and end by themselves", async () => {
-  await using terminal = await Terminal.open({ raftkv: EXECUTABLE, etcdctl: await realEtcdctl() });
+  await using terminal = await Terminal.open({
+    raftkv: EXECUTABLE,
+    bun: process.execPath,
+    etcdctl: await realEtcdctl(),
+  });
   const { deployment } = terminal;
   await symlink(ROOT, join(deployment.directory, "checkout"));
   await symlink(join(ROOT, "proto"), join(deployment.directory, "proto"));

@@ -1,38 +1,25 @@
-/** Causes each failure, enters the commands of docs/recovery.md and docs/backup.md, and checks the data of every member. */
+/** Causes each failure, enters the manual's commands for it, and checks the data of every member. */
 import { expect } from "bun:test";
 import { whyUnavailable } from "../../harness/network-namespaces.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { needs } from "../../needs.ts";
-import { commandsIn, readPage, sectionOf } from "./pages.ts";
 import { MEMBERS, Terminal } from "./terminal.ts";
 
 const { longTest } = needs("network namespaces", whyUnavailable() === null);
 
-const PAGE = readPage("docs/recovery.md") + readPage("docs/backup.md");
 const BUMP = 1_000_000_000;
 
-/** The client addresses of the members, on three machines and under a frontend. */
-const MACHINES = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"] as const;
+/** The client addresses of the members: on three machines, there with etcd's flags, and under a frontend. */
+const MACHINES = ["10.0.0.1:9001", "10.0.0.2:9001", "10.0.0.3:9001"] as const;
+const ETCD = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"] as const;
 const LOCAL = ["localhost:9001", "localhost:9002", "localhost:9003"] as const;
 
-type Addresses = typeof MACHINES | typeof LOCAL;
-
-/** Enters all commands of a section. Output that the page shows must match, except for its numbers. */
-async function follow(terminal: Terminal, heading: string): Promise<void> {
-  const examples = commandsIn(sectionOf(PAGE, heading));
-  expect(examples).not.toBeEmpty();
-  for (const { command, output } of examples) {
-    expect(withoutNumbers(await terminal.enter(command))).toContain(withoutNumbers(output));
-  }
-}
-
-function withoutNumbers(text: string): string {
-  return text.replaceAll(/\d+/g, "N");
-}
+type Addresses = typeof MACHINES | typeof ETCD | typeof LOCAL;
 
 /** Starts three members and writes keys. Resolves to the keys with their revisions, when every member has them. */
 async function startWithData(terminal: Terminal, addresses: Addresses): Promise<string> {
   if (addresses === LOCAL) await terminal.enter("raftkv --start 3");
+  else if (addresses === MACHINES) await terminal.follow("deploying.md", "On several machines");
   else for (const name of MEMBERS) await terminal.enter(`raftkv etcd --name ${name} …`);
   await terminal.enter(`raftkv check --address ${addresses[0]}`);
   for (const [n, address] of addresses.entries())
@@ -62,8 +49,8 @@ longTest("the runbook for a lost disk brings the member back with all keys", asy
   await using terminal = await Terminal.open({ raftkv: EXECUTABLE });
   const data = await startWithData(terminal, MACHINES);
   await terminal.deployment.kill([2]);
-  await terminal.run("rm -r c.etcd/*");
-  await follow(terminal, "A lost or damaged disk");
+  await terminal.runOn(2, "rm -r raft_state/*");
+  await terminal.follow("recovery.md", "A lost or damaged disk");
   expect(await expectRecovered(terminal, MACHINES, data)).toBeLessThan(BUMP);
 });
 
@@ -77,9 +64,9 @@ longTest("the runbook for a lost majority gives three members the survivor's key
   await terminal.run(`raftkv put not archived --address ${MACHINES[0]}`);
   const data = await terminal.run(`raftkv list --json --address ${MACHINES[0]}`);
   await terminal.deployment.kill([1, 2]);
-  await terminal.run("rm -r b.etcd c.etcd");
+  for (const n of [1, 2]) await terminal.runOn(n, "rm -r raft_state");
   await terminal.deployment.stop([0]);
-  await follow(terminal, "A lost majority");
+  await terminal.follow("recovery.md", "A lost majority");
   terminal.start("agent", `raftkv backup run ARCHIVE --address ${MACHINES.join()}`);
   expect(await expectRecovered(terminal, MACHINES, data)).toBeGreaterThan(BUMP);
 });
@@ -87,11 +74,40 @@ longTest("the runbook for a lost majority gives three members the survivor's key
 longTest("the runbook for a restore gives three members the keys of the snapshot", async () => {
   await using terminal = await Terminal.open({ raftkv: EXECUTABLE });
   const data = await startWithData(terminal, MACHINES);
-  await follow(terminal, "Saving a snapshot");
+  await terminal.follow("backup.md", "Saving a snapshot");
   await terminal.run(`raftkv put key0 wrong --address ${MACHINES[0]}`);
   await terminal.deployment.stop([0, 1, 2]);
-  await follow(terminal, "Restoring");
+  await terminal.follow("recovery.md", "Restoring");
   expect(await expectRecovered(terminal, MACHINES, data)).toBeGreaterThan(BUMP);
+});
+
+longTest("the runbook for a lost disk works with etcd's flags", async () => {
+  await using terminal = await Terminal.open({ raftkv: EXECUTABLE });
+  const data = await startWithData(terminal, ETCD);
+  await terminal.deployment.kill([2]);
+  await terminal.run("rm -r c.etcd/*");
+  await terminal.follow("moving-from-etcd.md", "Rejoining after a lost disk");
+  expect(await expectRecovered(terminal, ETCD, data)).toBeLessThan(BUMP);
+});
+
+longTest("the runbook for a lost majority works with etcd's flags", async () => {
+  await using terminal = await Terminal.open({ raftkv: EXECUTABLE });
+  const data = await startWithData(terminal, ETCD);
+  await terminal.deployment.kill([1, 2]);
+  await terminal.run("rm -r b.etcd c.etcd");
+  await terminal.deployment.stop([0]);
+  await terminal.follow("moving-from-etcd.md", "Forcing a new cluster");
+  expect(await expectRecovered(terminal, ETCD, data)).toBeGreaterThan(BUMP);
+});
+
+longTest("the runbook for a restore works with etcd's flags", async () => {
+  await using terminal = await Terminal.open({ raftkv: EXECUTABLE });
+  const data = await startWithData(terminal, ETCD);
+  await terminal.run(`raftkv snapshot save backup --address ${ETCD[0]}`);
+  await terminal.run(`raftkv put key0 wrong --address ${ETCD[0]}`);
+  await terminal.deployment.stop([0, 1, 2]);
+  await terminal.follow("moving-from-etcd.md", "Restoring a backup");
+  expect(await expectRecovered(terminal, ETCD, data)).toBeGreaterThan(BUMP);
 });
 
 longTest("the runbook for a lost disk works under a frontend", async () => {
@@ -99,7 +115,7 @@ longTest("the runbook for a lost disk works under a frontend", async () => {
   const data = await startWithData(terminal, LOCAL);
   await terminal.deployment.kill([2]);
   await terminal.run("rm -r raft_state/server_2*");
-  await follow(terminal, "Replacing a member of a frontend");
+  await terminal.follow("recovery.md", "Replacing a member of a frontend");
   expect(await expectRecovered(terminal, LOCAL, data)).toBeLessThan(BUMP);
 });
 
@@ -108,7 +124,7 @@ longTest("the runbook for a lost majority works under a frontend", async () => {
   const data = await startWithData(terminal, LOCAL);
   await terminal.deployment.stopFrontend("SIGTERM");
   await terminal.run("rm -r raft_state/server_[01]*");
-  await follow(terminal, "Forcing the cluster of a frontend");
+  await terminal.follow("recovery.md", "Forcing the cluster of a frontend");
   expect(await expectRecovered(terminal, LOCAL, data)).toBeGreaterThan(BUMP);
 });
 
@@ -117,6 +133,6 @@ longTest("the runbook for a restore works under a frontend", async () => {
   const data = await startWithData(terminal, LOCAL);
   await terminal.run("raftkv snapshot save backup && raftkv put key0 wrong");
   await terminal.deployment.stopFrontend("SIGTERM");
-  await follow(terminal, "Restoring the cluster of a frontend");
+  await terminal.follow("recovery.md", "Restoring the cluster of a frontend");
   expect(await expectRecovered(terminal, LOCAL, data)).toBeGreaterThan(BUMP);
 });
