@@ -1,6 +1,6 @@
 /**
  * Runs the manual's commands in a shell. They run in network namespaces, so the default ports are free, and no address leads off the
- * test's network. The manual's 10.0.0.1 to 10.0.0.4 become the addresses of four machines, each with an empty directory of its own.
+ * test's network. The manual's 10.0.0.1 to 10.0.0.4 become the addresses of four machines, each with a directory of its own.
  * A command runs on the reader's machine, unless its comment is "on 10.0.0.N" or "on each machine".
  * The members a, b and c of `raftkv etcd` run on the first three machines, but share the reader's directory.
  */
@@ -16,6 +16,9 @@ import { commandsIn, readPage, ROOT, sectionOf } from "./pages.ts";
 export const MEMBERS: readonly string[] = ["a", "b", "c"];
 
 const MACHINE_COUNT = 4;
+
+/** All that a machine has at first. With the default times, a busy test machine causes elections, which fail single commands. */
+const PATIENT_CONFIG = "[Raft]\nelection_timeout_min_ms = 1000\nelection_timeout_max_ms = 2000\n";
 
 /** Stands in for `scp -r PATH HOST:`. */
 const SCP = `#!/bin/sh
@@ -37,14 +40,17 @@ export class Terminal implements AsyncDisposable {
 
   /** Puts `programs` into bin/, which is first on the PATH. */
   static async open(programs: Readonly<Record<string, string>>): Promise<Terminal> {
-    // This style writes no config.ini, so all processes have their default settings.
+    // This style writes no config.ini, so a frontend has its default settings.
     const deployment = await Deployment.create({ style: "etcd", namespaces: MACHINE_COUNT });
     const bin = join(deployment.directory, "bin");
     await mkdir(bin);
     for (const [name, path] of Object.entries(programs)) await symlink(resolve(path), join(bin, name));
     await writeFile(join(bin, "scp"), SCP, { mode: 0o755 });
     for (let n = 0; n < MACHINE_COUNT; n++)
-      await mkdir(join(deployment.directory, deployment.network.addressOf(n)));
+      await Bun.write(
+        join(deployment.directory, deployment.network.addressOf(n), "config.ini"),
+        PATIENT_CONFIG,
+      );
     return new Terminal(deployment);
   }
 
@@ -85,6 +91,7 @@ export class Terminal implements AsyncDisposable {
     }
     if (/^(export )?\w+=/.test(command)) return this.run(`set -a; ${command} && export -p > "$BASH_ENV"`);
     if (/^raftkv (check|backup)\b/.test(command)) return this.repeat(command);
+    if (command.startsWith("raftkv member add ")) return this.#addMember(command);
     if (machines.length === 0) return this.run(command);
     const outputs: string[] = [];
     for (const machine of machines) outputs.push(await this.runOn(machine, command));
@@ -126,6 +133,17 @@ export class Terminal implements AsyncDisposable {
     if (!comment.startsWith("on ")) return [];
     const hosts = comment === "on each machine" ? this.#usualFlags : comment;
     return Array.from(hosts.matchAll(/10\.0\.0\.(\d)/g), ([, n]) => Number(n) - 1);
+  }
+
+  /** Follows the advice that the command gives if the leader changes before the promotion. */
+  async #addMember(command: string): Promise<string> {
+    try {
+      return await this.run(command);
+    } catch (error) {
+      const promotion = /raftkv member promote \d+/.exec(String(error))?.[0];
+      if (promotion === undefined) throw error;
+      return this.repeat(promotion);
+    }
   }
 
   /** Restarts the member if it is running. */
