@@ -1,10 +1,11 @@
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import Plot from "uplot";
 import type { ShownEvent } from "../events/journal.ts";
-import { formatHourAndMinute, formatEventTime, formatTimeOfDay } from "../format.ts";
+import { formatEventTime, formatTimeOfDay } from "../format.ts";
 import { useRerenderOnEvent } from "../hooks.ts";
 import { setChartPeriodInUrl } from "./period.ts";
 import type { ChartData, ChartDefinition, ChartLine } from "./series.ts";
+import { timeAxisLabels, timeAxisTicks } from "./time-axis.ts";
 import { MINUTE_MS } from "../../../base/time.ts";
 
 const DARK_MODE_QUERY = matchMedia("(prefers-color-scheme: dark)");
@@ -130,13 +131,6 @@ function timeAxisRange({ times, stepMs, nowMs }: ChartProps): Plot.Range.MinMax 
   return [times[0] ?? 0, Math.min(nowMs, (times.at(-1) ?? nowMs) + stepMs)];
 }
 
-/** Labels whole minutes, or seconds too if the chart is too short to have two of those. */
-function timeAxisLabels(ticks: readonly number[]): string[] {
-  const minutes = ticks.filter((tick) => tick % MINUTE_MS === 0);
-  if (minutes.length < 2) return ticks.map((tick) => formatTimeOfDay(tick));
-  return ticks.map((tick) => (minutes.includes(tick) ? formatHourAndMinute(tick) : ""));
-}
-
 function toPlotData(times: readonly number[], lines: readonly ChartLine[]): Plot.AlignedData {
   return [[...times], ...lines.map(({ values }) => [...values])];
 }
@@ -222,7 +216,7 @@ function plotStyleOptions(
       {
         ...axis,
         size: 24,
-        space: 60,
+        splits: ({ bbox }, _axis, min, max) => timeAxisTicks(min, max, bbox.width / devicePixelRatio),
         grid: { show: false },
         values: (_, ticks) => timeAxisLabels(ticks),
       },
