@@ -123,6 +123,36 @@ longTest(
 );
 
 longTest(
+  "the live cluster and a simulated run outlast the links of the guide",
+  async (page) => {
+    await using child = await openSimulation(page, "--seed", "3", "--settings", '{"faultPhaseUs":1000000}');
+    await page.getByRole("slider").press("End");
+    const end = await page.getByRole("slider").getAttribute("aria-valuetext");
+    const tryIt = page.getByRole("link", { name: "Try it" }).first();
+    await tryIt.click();
+    await click(page, "Step");
+    await stepUntil(page, "S0, leader");
+    await click(page, "Write");
+    await stepUntil(page, "x=1, term 1, committed", 5);
+    await page.getByRole("button", { name: /^S3, follower/ }).click();
+    await page.getByLabel("Receiver").selectOption("to S2");
+    const experiment = await page.locator(".board").ariaSnapshot();
+    for (const comeBack of [() => tryIt.click(), () => page.goBack()]) {
+      await page.getByRole("link", { name: "A split vote" }).click();
+      await page.getByRole("list", { name: "Script" }).waitFor();
+      await comeBack();
+      await page.getByLabel("Receiver").waitFor();
+      expect(await page.locator(".board").ariaSnapshot()).toBe(experiment);
+    }
+    await page.getByLabel("Show").selectOption("simulation");
+    await page.getByText("Every property held").waitFor();
+    expect(await page.getByRole("slider").getAttribute("aria-valuetext")).toBe(end);
+    expect(child.exitCode).toBeNull();
+  },
+  STILL,
+);
+
+longTest(
   "the live cluster works with the keyboard alone, and names its state for a screen reader",
   async (page) => {
     await open(page);

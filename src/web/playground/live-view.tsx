@@ -11,6 +11,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import { PlaygroundLayout } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { ROLE_NAMES, playbackTimeText } from "./names.ts";
+import { useKeptState } from "./use-kept-state.ts";
 import { REDUCED_MOTION_QUERY, usePlayback } from "./use-playback.ts";
 
 /** With this seed the first election comes soon and has a single candidate. */
@@ -31,8 +32,10 @@ function startInteractiveCluster(seed: number) {
 }
 
 export function InteractiveClusterView() {
-  const [{ seed, live, player }, setRun] = useState(() => startInteractiveCluster(FIRST_SEED));
-  const [selected, onSelect] = useState(0);
+  const [{ seed, live, player }, setRun] = useKeptState("live cluster", () =>
+    startInteractiveCluster(FIRST_SEED),
+  );
+  const [selected, onSelect] = useKeptState("selected server", () => 0);
   const playback = usePlayback(player);
   const { frame, updateAndRedraw } = playback;
   const act = (action: () => void): void =>
@@ -48,7 +51,7 @@ export function InteractiveClusterView() {
   const server = frame.servers[selected];
   const panel = (
     <section class="card stack" aria-label="Controls">
-      <WriteForm key={seed} {...controls} />
+      <WriteForm key={seed} seed={seed} {...controls} />
       <div class="row">
         <ActionButton
           runAction={act}
@@ -97,10 +100,10 @@ function ActionButton({ runAction, actionIfEnabled, children }: ActionButtonProp
   );
 }
 
-function WriteForm({ interactiveCluster, frame, runAction }: ControlProps) {
-  const [key, setKey] = useState("x");
-  const [value, setValue] = useState("1");
-  const [to, setTo] = useState("leader");
+function WriteForm({ interactiveCluster, frame, runAction, seed }: ControlProps & { readonly seed: number }) {
+  const [key, setKey] = useKeptState(`key ${seed}`, () => "x");
+  const [value, setValue] = useKeptState(`value ${seed}`, () => "1");
+  const [to, setTo] = useKeptState(`receiver ${seed}`, () => "leader");
   const [refusal, setRefusal] = useState<string | null>(null);
   const write = (): void => {
     const why = interactiveCluster.write(to === "leader" ? null : Number(to), key, value);
@@ -130,7 +133,7 @@ function WriteForm({ interactiveCluster, frame, runAction }: ControlProps) {
         value={value}
         onInput={({ currentTarget }) => setValue(currentTarget.value)}
       />
-      <select aria-label="Receiver" onInput={({ currentTarget }) => setTo(currentTarget.value)}>
+      <select aria-label="Receiver" value={to} onInput={({ currentTarget }) => setTo(currentTarget.value)}>
         <option value="leader">to leader</option>
         {frame.servers.map(({ id }) => (
           <option key={id} value={`${id}`}>

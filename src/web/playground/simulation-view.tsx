@@ -1,4 +1,4 @@
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useEffect, useMemo } from "preact/hooks";
 import { Player } from "../../sim/playback/player.ts";
 import {
   RECORDING_URL_PATH,
@@ -8,12 +8,17 @@ import {
 import { PlaygroundLayout } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { cssClassForTerm, playbackTimeText } from "./names.ts";
+import { useKeptState } from "./use-kept-state.ts";
 import { usePlayback } from "./use-playback.ts";
 
 /** Loads and shows the simulation that `raftkv simulate --seed N --open` has recorded. */
 export function SimulationView() {
-  const [run, setRun] = useState<SimulationRecording | "loading" | "failed">("loading");
+  const [run, setRun] = useKeptState<SimulationRecording | "loading" | "failed">(
+    "simulated run",
+    () => "loading",
+  );
   useEffect(() => {
+    if (typeof run === "object") return;
     fetch(RECORDING_URL_PATH)
       .then((response) => (response.ok ? response.json() : "failed"))
       .then(setRun, () => setRun("failed"));
@@ -35,7 +40,7 @@ export function SimulationView() {
 }
 
 function RecordedRunView({ seed, violation, recording }: SimulationRecording) {
-  const [player] = useState(() => {
+  const [player] = useKeptState("simulation player", () => {
     const created = new Player(recording);
     // A failed run opens at its end, because the cause of a violation is usually just before it.
     if (violation === null) created.seek(recording.messages[0]?.sentAt ?? recording.servers[0]?.[0]?.at ?? 0);
@@ -44,7 +49,7 @@ function RecordedRunView({ seed, violation, recording }: SimulationRecording) {
   });
   const playback = usePlayback(player);
   const seek = (at: number): void => playback.updateAndRedraw(() => player.seek(at));
-  const [showsRoutine, setShowsRoutine] = useState(false);
+  const [showsRoutine, setShowsRoutine] = useKeptState("routine events", () => false);
   const events = useMemo(
     () => recording.events.filter(({ value }) => showsRoutine || !value.isRoutine),
     [showsRoutine],
