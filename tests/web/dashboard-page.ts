@@ -45,6 +45,15 @@ export async function answer(
   return (await Promise.all([asked, action()]))[0];
 }
 
+/** Returns whether all of an element is in the window, and nothing clips or covers its middle. */
+export function isOnScreen(element: Locator): Promise<boolean> {
+  return element.evaluate((shown) => {
+    const { x, top, bottom, width, height } = shown.getBoundingClientRect();
+    const inFront = document.elementFromPoint(x + width / 2, top + height / 2);
+    return top >= 0 && bottom <= innerHeight && shown.contains(inFront);
+  });
+}
+
 export function shows(within: Page | Locator, text: string | RegExp): Promise<void> {
   return within.getByText(text).first().waitFor();
 }

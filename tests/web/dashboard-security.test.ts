@@ -81,7 +81,7 @@ longTest(
     expect(errors).toEqual([]);
     expect(await forceKill(page)).toBe(403);
     await logIn(page, "alice", "wrong");
-    await shows(page, "invalid user ID or password");
+    await shows(page, "The user name or the password is wrong.");
     await inspect(page, "login");
     forgetFailedRequests(errors);
 
@@ -172,6 +172,39 @@ longTest(
   },
   { ignoreHTTPSErrors: true },
 );
+
+longTest("a user who loses a permission is told so in plain words", async (page, errors) => {
+  await using site = await deploy(1);
+  const { cluster, etcd } = site;
+  await cluster.put("/app/a", "old");
+  await etcd.call("Auth/RoleAdd", { name: "alice" });
+  await etcd.call("Auth/RoleGrantPermission", {
+    name: "alice",
+    perm: { ...prefix("/app/"), permType: "READ" },
+  });
+  for (const name of ["root", "alice"]) {
+    await etcd.call("Auth/UserAdd", { name, password: `${name}'s password` });
+    await etcd.call("Auth/UserGrantRole", { user: name, role: name });
+  }
+  await etcd.call("Auth/AuthEnable");
+  const { token } = await etcd.call("Auth/Authenticate", { name: "root", password: "root's password" });
+  await page.goto(`${site.url}#keys`);
+  await logIn(page, "alice");
+  await shows(region(page, "Watch"), "Live");
+  // With the new rights, the page would drop the key browser and its error.
+  await page.route("**/WhoAmI", (route) => route.abort());
+  const callAsRoot = (path: string, request: object): Promise<Response> =>
+    fetch(`${site.url}v3/${path}`, {
+      method: "POST",
+      headers: { authorization: String(token) },
+      body: JSON.stringify(request),
+    });
+  expect((await callAsRoot("auth/user/revoke", { name: "alice", role: "alice" })).status).toBe(200);
+  await callAsRoot("kv/put", { key: btoa("/app/b") });
+  expect(await page.getByRole("alert").first().innerText()).toStartWith("Permission denied: your roles");
+  await page.close();
+  forgetFailedRequests(errors);
+});
 
 longTest("another website can neither act on the cluster nor frame the dashboard", async (page, errors) => {
   await using site = await deploy(1);

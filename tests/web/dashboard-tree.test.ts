@@ -8,6 +8,7 @@ import {
   hasFocus,
   hasValue,
   inspect,
+  isOnScreen,
   region,
   shows,
   treeRow,
@@ -112,6 +113,33 @@ longTest(
     forgetFailedRequests(errors);
   },
 );
+
+longTest("the open key has a row, also if it or its folder is beyond the listed entries", async (page) => {
+  await using site = await deploy(1);
+  for (const folder of ["", "z/"]) {
+    for (let n = 100; n < 250; n++) await site.cluster.put(`${folder}k${n}`, "v");
+  }
+  const tree = region(page, "Keys");
+  const selected = tree.getByRole("treeitem", { selected: true });
+  await page.goto(`${site.url}#keys?key=z/k240`);
+  await shows(selected, "k240");
+  expect(await isOnScreen(selected)).toBe(true);
+  expect(await tree.getByText(/\d+ more/).allInnerTexts()).toEqual([
+    expect.stringContaining("49 more"),
+    expect.stringContaining("50 more"),
+  ]);
+  await inspect(page, "tree-unlisted");
+  await treeRow(tree, "Show more").first().click();
+  await treeRow(tree, /^k249 /).waitFor();
+  expect(await selected.count()).toBe(1);
+
+  await page.goto(`${site.url}#keys?key=k230`);
+  await shows(selected, "k230");
+  expect(await isOnScreen(selected)).toBe(true);
+  await site.etcd.call("KV/DeleteRange", { key: bytes("k230") });
+  await selected.waitFor({ state: "detached" });
+  await page.close();
+});
 
 longTest("a million keys are browsed, ordered by size and searched", async (page) => {
   await using site = await deploy(1);

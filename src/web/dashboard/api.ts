@@ -2,8 +2,8 @@
 import { classifyError, hasErrorName } from "../../client/core/classify.ts";
 import type { Permission } from "../../engine/kv/auth/permission.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
-import { userFacingErrorText } from "../../net/wire/etcd-errors.ts";
 import type { CallerRights, ClusterStatus, ServiceRpcs, WireReply, AsJson } from "../../net/wire/wire.ts";
+import { plainErrorText } from "./error-text.ts";
 import { capitalizedMessage } from "./format.ts";
 
 /**
@@ -32,7 +32,7 @@ class FailedReplyError extends Error {
   readonly reply: object;
 
   constructor(reply: Pick<WireReply, "error">) {
-    super(reply.error);
+    super(plainErrorText(reply.error));
     this.reply = reply;
   }
 }
@@ -65,15 +65,53 @@ export async function post(
     throw new Error(`RaftKV does not answer at ${location.host}.`, { cause });
   });
   if (response.ok) return response;
-  const failure: ErrorJson = await response.json().catch(() => ({}));
-  if (failure.error !== undefined) throw new FailedReplyError(failure);
-  const { code, message = `RaftKV answers with status ${response.status}.` } = failure;
-  const cause = code === undefined ? undefined : new GrpcError(code, message);
-  if (hasErrorName(cause, "invalidToken", "oldToken")) {
-    tokenEvents.dispatchEvent(new Event("refused"));
-    throw new Error("Your login has expired. Log in again.", { cause });
+  const failure: ErrorJson = (await response.json().catch(() => null)) ?? {};
+  if (typeof failure.error === "string") throw new FailedReplyError(failure);
+  const { code, message } = failure;
+  if (typeof code === "number" && typeof message === "string")
+    throw errorForUser(new GrpcError(code, message));
+  throw new Error(`RaftKV, or a proxy before it, answers with HTTP status ${response.status}.`);
+}
+
+/** Converts the gRPC error of a call or a watch to a user-facing error, and reports a refused token to `tokenEvents`. */
+export function errorForUser(cause: GrpcError): Error {
+  if (!hasErrorName(cause, "invalidToken", "oldToken"))
+    return new Error(plainErrorText(cause.message), { cause });
+  tokenEvents.dispatchEvent(new Event("refused"));
+  return new Error("Your login has expired. Log in again.", { cause });
+}
+
+/** Resolves to the JSON in the body of a response. Rejects with a user-facing error. */
+export async function readAnswer<Answer>(response: Response): Promise<Answer> {
+  return parseAnswer(await response.text().catch(throwConnectionLost));
+}
+
+/** Yields the JSON in each line of a streamed response. Throws a user-facing error. */
+export async function* readAnswerLines<Answer>({ body }: Response): AsyncGenerator<Answer> {
+  if (body === null) return;
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (;;) {
+    const { done, value } = await reader.read().catch(throwConnectionLost);
+    if (done) return;
+    const lines = (rest + value).split("\n");
+    rest = lines.pop() ?? "";
+    for (const line of lines) yield parseAnswer<Answer>(line);
   }
-  throw new Error(userFacingErrorText(message, null), { cause });
+}
+
+function throwConnectionLost(cause: unknown): never {
+  throw new Error(`The connection to RaftKV at ${location.host} was lost.`, { cause });
+}
+
+function parseAnswer<Answer>(text: string): Answer {
+  try {
+    return JSON.parse(text);
+  } catch (cause) {
+    throw new Error(`The answer from ${location.host} is not one of RaftKV. A proxy may have replaced it.`, {
+      cause,
+    });
+  }
 }
 
 export async function call<Answer>(
@@ -81,7 +119,7 @@ export async function call<Answer>(
   request: object = {},
   timeoutMs = CALL_TIMEOUT_MS,
 ): Promise<Answer> {
-  return (await post(path, request, AbortSignal.timeout(timeoutMs))).json();
+  return readAnswer(await post(path, request, AbortSignal.timeout(timeoutMs)));
 }
 
 /**

@@ -1,6 +1,7 @@
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
 import { memberName } from "../../health/naming.ts";
+import { plainErrorText } from "./error-text.ts";
 
 /** The ids of the members that the list of problems names as unreachable. It also says that their data is missing. */
 export const UnreachableMembersContext = createContext<readonly number[]>([]);
@@ -25,7 +26,9 @@ export function MissingMemberDataWarnings({
   const lines = members.flatMap(({ id, error, warnings = [] }) => {
     const server = memberName(members, id);
     const missing =
-      error === "" || unreachableIds.includes(id) ? [] : [`The ${what} of ${server} are missing: ${error}`];
+      error === "" || unreachableIds.includes(id)
+        ? []
+        : [`The ${what} of ${server} are missing: ${plainErrorText(error)}`];
     return [...missing, ...warnings.filter(Boolean).map((warning) => `${server}: ${warning}`)];
   });
   return lines.length === 0 ? null : (

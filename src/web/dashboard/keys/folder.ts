@@ -1,13 +1,14 @@
 /** Loads one folder of the key browser, and keeps it up to date. A folder consists of the keys and subfolders under a prefix. */
 import { useEffect, useState } from "preact/hooks";
-import { intersection, isEmptyRange, prefixKeyRange } from "../../../engine/kv/key-range.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import { intersection, isEmptyRange, prefixKeyRange, singleKeyRange } from "../../../engine/kv/key-range.ts";
 import type {
   PrefixChild,
   KeyspaceSize,
   SizeBreakdownUnderPrefix,
   PrefixSizesQuery,
 } from "../../../engine/kv/sizes/size-types.ts";
-import { post } from "../api.ts";
+import { post, readAnswer } from "../api.ts";
 import { capitalizedMessage } from "../format.ts";
 import { queueFolderLoad } from "./folder-queue.ts";
 
@@ -85,6 +86,24 @@ export function useKeyFolder(query: FolderQuery, revision: number): Pick<FolderS
   return loaded;
 }
 
+/** Loads the entry of a folder that is `key` or contains it, if `listing` leaves that entry out. Otherwise returns null. */
+export function useOmittedEntry(
+  query: Omit<FolderQuery, "limit">,
+  listing: KeyFolderListing,
+  key: ByteString | null,
+): FolderEntry | null {
+  // As on the server, a slash directly after the prefix does not end a name.
+  const slash = key?.indexOf("/", query.prefix.length + 1) ?? -1;
+  const name = (slash < 0 ? key : key?.slice(0, slash + 1)) ?? "";
+  const isOmitted =
+    name !== "" && listing.omittedEntryCount > 0 && listing.entries.every((entry) => entry.name !== name);
+  const keys = slash < 0 ? singleKeyRange(name) : prefixKeyRange(name);
+  // An empty range costs no call.
+  const range = isOmitted ? intersection(query.range, keys) : { start: "", end: "" };
+  const { folder } = useKeyFolder({ ...query, range, limit: 1 }, listing.revision);
+  return (isOmitted && folder?.entries.find((entry) => entry.name === name)) || null;
+}
+
 async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<KeyFolderListing> {
   const { prefix, containing, limit, byName } = query;
   const range = intersection(query.range, prefixKeyRange(prefix));
@@ -103,8 +122,8 @@ async function fetchFolder(query: FolderQuery, signal: AbortSignal): Promise<Key
   };
   const either = AbortSignal.any([signal, AbortSignal.timeout(FETCH_TIMEOUT_MS)]);
   const response = await post("raftkv/Children", request, either, SCAN_TIMEOUT_MS);
-  const { revision, total, children, otherChildren }: SizeBreakdownUnderPrefix<string> =
-    await response.json();
+  const { revision, total, children, otherChildren } =
+    await readAnswer<SizeBreakdownUnderPrefix<string>>(response);
   const entries = children.map(({ name, stem, size }) => {
     return { name: atob(name), stem: atob(stem), isFolder: size.keys > 1, size };
   });

@@ -1,4 +1,4 @@
-import { useContext, useEffect, useState } from "preact/hooks";
+import { useContext, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import {
@@ -8,7 +8,13 @@ import {
 } from "../../../engine/kv/sizes/size-types.ts";
 import { OutageReasonContext, ErrorAlertHiddenDuringOutage } from "../alert.tsx";
 import { truncateValueForDisplay, displayText } from "../format.ts";
-import { useKeyFolder, type FolderEntry, type KeyFolderListing, type FolderQuery } from "./folder.ts";
+import {
+  useKeyFolder,
+  useOmittedEntry,
+  type FolderEntry,
+  type KeyFolderListing,
+  type FolderQuery,
+} from "./folder.ts";
 import { NavigableTree } from "./tree-navigation.tsx";
 import { pluralize, formatCount } from "../../../base/format.ts";
 
@@ -110,9 +116,16 @@ function FolderEntryList({
   maxEntries,
   onMaxEntriesChange,
 }: FolderEntryListProps) {
-  const { entries, omittedEntryCount } = folder;
+  const { query, selectedKey } = treeProps;
+  const selectedEntry = useOmittedEntry(
+    { ...query, prefix: parentPrefix || query.prefix },
+    folder,
+    selectedKey,
+  );
+  const entries = selectedEntry === null ? folder.entries : [...folder.entries, selectedEntry];
+  const omittedEntryCount = folder.omittedEntryCount - Number(selectedEntry !== null);
   // With very long names, the server returns fewer than `maxEntries` entries. Raising `maxEntries` would not show more.
-  const canGrow = maxEntries < MAX_KEY_GROUPS_TO_LIST && entries.length >= maxEntries;
+  const canGrow = maxEntries < MAX_KEY_GROUPS_TO_LIST && folder.entries.length >= maxEntries;
   return (
     <>
       <ul role="none">
@@ -156,19 +169,25 @@ function Row({ treeProps, entry: { stem, isFolder, size }, level, parentPrefix, 
   useEffect(() => {
     if (hasSelected) setOpen(true);
   }, [treeProps.selectedKey]);
+  const isSelected = !isFolder && stem === treeProps.selectedKey;
+  const row = useRef<HTMLButtonElement>(null);
+  useLayoutEffect(() => {
+    if (isSelected && row.current !== null) scrollTreeTo(row.current);
+  }, [isSelected]);
   // A key that equals its folder's prefix is shown in full, instead of as an empty name.
   const name = stem.slice(parentPrefix.length) || stem;
   const share = (100 * bytesIncludingHistory(size)) / bytesIncludingHistory(folder.totalSize);
   return (
     <li role="none">
       <button
+        ref={row}
         class="tree-row"
         role="treeitem"
         aria-level={level}
         tabIndex={-1}
         style={{ "--share": `${share}%` }}
         aria-expanded={isFolder ? isOpen : undefined}
-        aria-selected={!isFolder && stem === treeProps.selectedKey}
+        aria-selected={isSelected}
         onClick={() => (isFolder ? setOpen(!isOpen) : treeProps.onSelect(stem))}
       >
         <span class="grow">
@@ -183,6 +202,17 @@ function Row({ treeProps, entry: { stem, isFolder, size }, level, parentPrefix, 
       {isFolder && isOpen && <ExpandedFolder key={stem} tree={treeProps} prefix={stem} level={level + 1} />}
     </li>
   );
+}
+
+/** Scrolls a hidden row to the middle of the tree. `scrollIntoView` would also scroll the page, away from the editor on a phone. */
+function scrollTreeTo(row: HTMLElement): void {
+  const tree = row.closest(".tree");
+  const head = tree?.querySelector(".tree-head");
+  if (!tree || !head) return;
+  const { top, bottom } = row.getBoundingClientRect();
+  const [shownTop, shownBottom] = [head.getBoundingClientRect().bottom, tree.getBoundingClientRect().bottom];
+  const middle = (top + bottom) / 2;
+  if (middle < shownTop || middle > shownBottom) tree.scrollTop += middle - (shownTop + shownBottom) / 2;
 }
 
 /** The tree truncates key names to this length. The editor shows them in full. */

@@ -2,7 +2,8 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { hasErrorName } from "../../../client/core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
-import { call, post, sendWriteRequest } from "../api.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { call, errorForUser, post, readAnswerLines, sendWriteRequest } from "../api.ts";
 
 /** A key at one revision. */
 export interface KeyAtRevision {
@@ -103,19 +104,13 @@ export async function* watchKeys(
   signal: AbortSignal,
 ): AsyncGenerator<KeyAtRevision> {
   const request = { ...keyRangeToJson(range), start_revision: revision + 1, fragment: true };
-  const { body } = await post("watch", { create_request: request }, signal);
-  const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (let read = await reader?.read(); read?.done === false; read = await reader?.read()) {
-    const lines = (rest + read.value).split("\n");
-    rest = lines.pop() ?? "";
-    for (const line of lines) {
-      const { result, error }: WatchResponseJson = JSON.parse(line);
-      if (result === undefined || result.canceled === true) {
-        throw new Error(error?.message ?? result?.cancel_reason ?? "The watch was cancelled.");
-      }
-      for (const { kv } of result.events ?? []) yield keyAtRevisionFromJson(kv);
+  const response = await post("watch", { create_request: request }, signal);
+  for await (const { result, error } of readAnswerLines<WatchResponseJson>(response)) {
+    if (result === undefined || result.canceled === true) {
+      const message = error?.message ?? result?.cancel_reason ?? "The watch was cancelled.";
+      throw errorForUser(new GrpcError(STATUS.unknown, message));
     }
+    for (const { kv } of result.events ?? []) yield keyAtRevisionFromJson(kv);
   }
   throw new Error("The watch has ended.");
 }
