@@ -1,4 +1,5 @@
 import { expect } from "bun:test";
+import { bytes } from "../conformance/any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import {
   answer,
@@ -146,3 +147,52 @@ longTest("broken JSON replaces valid JSON only after a question", async (page) =
   await shows(page, "Version 4");
   await page.close();
 });
+
+longTest(
+  "after a conflict, the other value is shown beside the edit, which can then replace it",
+  async (page) => {
+    await using site = await deploy(1);
+    await site.cluster.put("a", "port 80");
+    await page.goto(`${site.url}#keys?key=a`);
+    const [value, conflict] = [page.getByRole("textbox", { name: "Value" }), region(page, "Conflict")];
+    await shows(region(page, "Watch"), "Live");
+    // Without the watch, only the refused save reveals the conflict.
+    await Promise.all([page.waitForResponse("**/kv/range"), button(page, "Pause").click()]);
+    await value.fill("mine");
+    await site.cluster.put("a", "port <b>81");
+    await button(page, "Save").click();
+    await shows(page, "Nothing was written");
+    await button(conflict, "Show the other value").click();
+    await hasValue(conflict.getByLabel("All of revision 3"), "port <b>81");
+    expect(await conflict.locator("del, ins").allInnerTexts()).toEqual(["80", "<b>81"]);
+    expect(await value.inputValue()).toBe("mine");
+    await inspect(page, "conflict");
+
+    // Keeping the edit writes nothing, and permits no save over a version that was not shown.
+    await site.cluster.put("a", "unseen");
+    await button(conflict, "Keep my edit").click();
+    await shows(page, "Version 2");
+    expect(await page.getByRole("alert").count()).toBe(0);
+    await button(page, "Save").click();
+    await shows(page, "Nothing was written");
+    expect(await site.cluster.get("a")).toBe("unseen");
+    await button(conflict, "Show the other value").click();
+    await hasValue(conflict.getByLabel("All of revision 4"), "unseen");
+    await value.fill("merged");
+    await button(conflict, "Keep my edit").click();
+    await button(page, "Save").click();
+    await shows(page, "Version 4");
+    expect(await site.cluster.get("a")).toBe("merged");
+
+    await button(page, "Resume").click();
+    await value.fill("again");
+    await site.etcd.call("KV/DeleteRange", { key: bytes("a") });
+    await button(conflict, "Show the other value").click();
+    await shows(conflict, "The key is deleted.");
+    await button(conflict, "Keep my edit").click();
+    await button(page, "Create").click();
+    await shows(page, "Version 1");
+    expect(await site.cluster.get("a")).toBe("again");
+    await page.close();
+  },
+);

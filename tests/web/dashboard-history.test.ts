@@ -9,6 +9,7 @@ import {
   forgetFailedRequests,
   hasValue,
   inspect,
+  isOnScreen,
   region,
   shows,
   treeRow,
@@ -156,3 +157,75 @@ longTest(
     await page.close();
   },
 );
+
+longTest(
+  "a restored key stays off the list of deleted keys, whatever the watch has seen",
+  async (page, errors) => {
+    await using site = await deploy(1);
+    const { cluster, etcd } = site;
+    const remove = (key: string) => etcd.call("KV/DeleteRange", { key: bytes(key) });
+    for (const key of ["a", "b", "c"]) {
+      await cluster.put(key, "old");
+      await remove(key);
+    }
+    await page.goto(`${site.url}#keys`);
+    await shows(region(page, "Watch"), "Live");
+    await button(page, "Find deleted keys").click();
+    const deleted = region(page, "Deleted keys");
+    const restore = async (key: RegExp): Promise<void> => {
+      await button(deleted, key).click();
+      await button(page, "Restore").click();
+      await button(deleted, key).waitFor({ state: "detached" });
+    };
+    await restore(/^a /);
+    for (let n = 1; n <= 100; n++) await cluster.put("busy", `change ${n}`);
+    await shows(region(page, "Watch"), "change 100");
+    expect(await deleted.locator(".mono").allInnerTexts()).toEqual(["c", "b"]);
+
+    await button(page, "Pause").click();
+    await restore(/^b /);
+    const { header } = await remove("a");
+    await button(page, "Resume").click();
+    await button(deleted, new RegExp(`^a .* ${header.revision}$`)).waitFor();
+
+    await button(page, "Pause").click();
+    await shows(region(page, "Watch"), "Paused");
+    await cluster.put("c", "back");
+    await cluster.put("busy", "last");
+    await etcd.call("KV/Compact", { revision: (await remove("busy")).header.revision });
+    await button(page, "Resume").click();
+    await button(deleted, /^c /).waitFor({ state: "detached" });
+    await shows(deleted, "was compacted");
+    await page.close();
+    forgetFailedRequests(errors);
+  },
+);
+
+longTest("the comparison and Restore open on the screen, however long the history is", async (page) => {
+  await using site = await deploy(1);
+  for (let n = 1; n <= 25; n++) await site.cluster.put("a", `line of ${n}\n`.repeat(30));
+  await page.goto(`${site.url}#keys?key=a`);
+  const [history, difference] = [region(page, "History"), region(page, "Difference")];
+  for (const revision of [7, 2]) {
+    await button(page, "Show older versions").click();
+    await button(history, new RegExp(`revision ${revision}$`)).waitFor();
+  }
+  for (const [width, height, revision] of [
+    [1280, 720, 25],
+    [1280, 720, 25],
+    [375, 600, 3],
+  ] as const) {
+    await page.setViewportSize({ width, height });
+    await page.evaluate(() => scrollTo(0, 0));
+    await button(history.getByRole("list"), new RegExp(`revision ${revision}$`)).click();
+    const restore = button(page, `Restore revision ${revision}`);
+    expect([await isOnScreen(restore), await isOnScreen(difference.locator("pre"))]).toEqual([true, true]);
+  }
+  // The second click of a double click on the list may hit the button, which has scrolled under the pointer.
+  await button(page, "Restore revision 3").dispatchEvent("click", { detail: 2 });
+  expect(await button(page, "Restore revision 3").getAttribute("aria-disabled")).toBe("false");
+  await inspect(page, "long-history");
+  await button(page, "Restore revision 3").click();
+  await shows(page, "Version 26");
+  await page.close();
+});

@@ -1,20 +1,21 @@
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { Alert } from "../alert.tsx";
 import { useFocusAfterRemoval } from "../focus.ts";
 import { displayText } from "../format.ts";
-import { describeStamp, findDeletions, type DeletionSearch } from "./history.ts";
+import { describeStamp, findDeletions, updateDeletions, type DeletionSearch } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { EndOfHistoryNotice } from "./key-history.tsx";
-import type { ChangePreview } from "./live-keys.ts";
 import { formatCount } from "../../../base/format.ts";
+
+const UPDATE_DELAY_MS = 500;
 
 interface DeletedKeysProps {
   readonly range: KeyRange;
   readonly substringFilter: ByteString;
-  /** The changes from the live watch. They reveal keys that were created again after the search found them deleted. */
-  readonly liveChanges: readonly ChangePreview[];
+  /** The newest revision that the page has seen. A listed key may have been written again up to it. */
+  readonly newestSeenRevision: number;
   readonly selectedKey: ByteString | null;
   readonly onSelect: (key: ByteString) => void;
 }
@@ -23,7 +24,7 @@ interface DeletedKeysProps {
 export function DeletedKeys({
   range,
   substringFilter,
-  liveChanges,
+  newestSeenRevision,
   selectedKey,
   onSelect,
 }: DeletedKeysProps) {
@@ -31,11 +32,26 @@ export function DeletedKeys({
   const { isRunning, error, run } = useAction();
   const search = (known: DeletionSearch | null): void =>
     run(async () => setDeletions(await findDeletions(range, known)));
-  const changes = (deletions?.changes ?? []).filter(({ key, modRevision }) => {
-    const latest = liveChanges.find((change) => change.key === key);
-    const isBack = latest !== undefined && latest.modRevision > modRevision && latest.version > 0;
-    return key.includes(substringFilter) && !isBack;
-  });
+  // The watch cannot tell which keys are back, because it misses changes while it is paused or disconnected.
+  const isOutdated =
+    deletions !== null && deletions.changes.length > 0 && deletions.checkedRevision < newestSeenRevision;
+  useEffect(() => {
+    if (!isOutdated || isRunning) return undefined;
+    let isActive = true;
+    const update = async (): Promise<void> => {
+      // A failure is retried without a message, because the tree above shows why reads fail.
+      const updated = await updateDeletions(range, deletions).catch(() => ({ ...deletions }));
+      if (isActive) setDeletions(updated);
+    };
+    const timer = setTimeout(update, UPDATE_DELAY_MS);
+    return () => {
+      isActive = false;
+      clearTimeout(timer);
+    };
+  }, [isOutdated, isRunning, deletions]);
+  const changes = (deletions?.changes ?? []).filter(
+    ({ key, version }) => version === 0 && key.includes(substringFilter),
+  );
   const section = useFocusAfterRemoval<HTMLElement>((list) => list.querySelector<HTMLElement>(".row button"));
   return (
     <section ref={section} class="stack" aria-label="Deleted keys">

@@ -1,5 +1,6 @@
 /** Reads past versions of keys through the History service of raft.proto. */
 import type { ByteString } from "../../../base/byte-string.ts";
+import { hasErrorName } from "../../../client/core/classify.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLeaseId, formatEventTime } from "../format.ts";
@@ -26,6 +27,8 @@ export interface LoadedHistory {
   /** The cursor for fetching older changes; "" if there are none. */
   readonly cursor: string;
   readonly compactedRevision: number;
+  /** The store's revision when the last page was read. */
+  readonly revision: number;
 }
 
 /** Reads one more page of a key's changes, and returns it appended to `known`. The pages go back in time from `lastRevision`. */
@@ -59,6 +62,10 @@ export interface DeletionSearch extends LoadedHistory {
    * keys is older, and is ignored.
    */
   readonly seenKeys: ReadonlySet<ByteString>;
+  /** The revision from which the search goes back in time. */
+  readonly startRevision: number;
+  /** `changes` has the latest change of each of its keys up to this revision. After an update, that may be a put. */
+  readonly checkedRevision: number;
 }
 
 /**
@@ -70,17 +77,45 @@ export async function findDeletions(range: KeyRange, known: DeletionSearch | nul
   const seen = new Set(known?.seenKeys);
   const found: StampedVersion[] = [];
   let cursor = known?.cursor ?? "";
+  let startRevision = known?.startRevision;
   for (let pages = 1; ; pages++) {
     const page = await readPage({ key, rangeEnd, limit: CHANGES_PER_SEARCH_PAGE, cursor });
+    startRevision ??= page.revision;
     for (const change of page.changes) {
       if (change.version === 0 && !seen.has(change.key)) found.push(change);
       seen.add(change.key);
     }
     cursor = page.cursor;
     if (cursor === "" || pages === MAX_PAGES_PER_SEARCH || found.length >= MAX_DELETIONS_FOUND_PER_SEARCH) {
-      return { ...page, changes: [...(known?.changes ?? []), ...found], seenKeys: seen };
+      const changes = [...(known?.changes ?? []), ...found];
+      return { ...page, changes, seenKeys: seen, startRevision, checkedRevision: startRevision };
     }
   }
+}
+
+/**
+ * Returns `known` with the latest change of each key that it has found. Searches again if the changes since the last
+ * check are compacted, or more than a search reads.
+ */
+export async function updateDeletions(range: KeyRange, known: DeletionSearch): Promise<DeletionSearch> {
+  const { key, range_end: rangeEnd } = keyRangeToJson(range);
+  const query = { key, rangeEnd, firstRevision: known.checkedRevision + 1, limit: CHANGES_PER_SEARCH_PAGE };
+  const latest = new Map<ByteString, StampedVersion>();
+  let checkedRevision: number | undefined;
+  let cursor = "";
+  for (let pages = 1; pages <= MAX_PAGES_PER_SEARCH; pages++) {
+    const page: LoadedHistory | null = await readPage({ ...query, cursor }).catch((error: unknown) => {
+      if (hasErrorName(error, "historyCompacted")) return null;
+      throw error;
+    });
+    if (page === null) break;
+    checkedRevision ??= page.revision;
+    for (const change of page.changes) if (!latest.has(change.key)) latest.set(change.key, change);
+    cursor = page.cursor;
+    if (cursor === "")
+      return { ...known, checkedRevision, changes: known.changes.map((old) => latest.get(old.key) ?? old) };
+  }
+  return findDeletions(range, null);
 }
 
 /** Returns a line of text with the time and the author of a change. */
@@ -106,7 +141,7 @@ async function readPage(query: object): Promise<LoadedHistory> {
     previous: previous === null ? null : keyAtRevisionFromJson(key, previous),
     isPreviousCompacted: previousCompacted,
   }));
-  return { changes, cursor: page.cursor, compactedRevision: page.compactedRevision };
+  return { changes, cursor: page.cursor, compactedRevision: page.compactedRevision, revision: page.revision };
 }
 
 function keyAtRevisionFromJson(

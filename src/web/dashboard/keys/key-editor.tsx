@@ -5,12 +5,20 @@ import { hasErrorName } from "../../../client/core/classify.ts";
 import { Alert } from "../alert.tsx";
 import { useFocusOnMount } from "../focus.ts";
 import { formatLeaseId, displayText } from "../format.ts";
+import { EditConflict } from "./edit-conflict.tsx";
 import { hasChangedAfter } from "./history.ts";
 import { useAction } from "../hooks.ts";
 import { KeyHistoryPanel, ValueSummary } from "./key-history.tsx";
 import { ObjectView } from "../kubernetes/object-view.tsx";
 import type { OwnWrites } from "./own-writes.ts";
-import { fetchKey, isSameVersion, leaseAsOtherCause, type KeyState, type KeyAtRevision } from "./store.ts";
+import {
+  fetchKey,
+  isSameVersion,
+  KeyChangedError,
+  leaseAsOtherCause,
+  type KeyState,
+  type KeyAtRevision,
+} from "./store.ts";
 import type { UnsavedEdits } from "./unsaved-edits.ts";
 import { confirmedValue, ValueField } from "./value-field.tsx";
 import { draftFromValue, draftToValue } from "./value-text.ts";
@@ -132,7 +140,10 @@ export function KeyEditor({
     onWritten();
   };
   const change = async (write: Promise<KeyState>): Promise<void> => {
-    const written = await write;
+    const written = await write.catch((cause: unknown) => {
+      if (cause instanceof KeyChangedError) setFoundChange(true);
+      throw cause;
+    });
     forgetEdit();
     showWritten(written);
   };
@@ -148,6 +159,10 @@ export function KeyEditor({
   const save = async (): Promise<void> => {
     const value = confirmedValue(draft, current?.value ?? "");
     if (value !== null) await change(edits.writes.write(keyName, value, current));
+  };
+  const keepEdit = async (seen: KeyState): Promise<void> => {
+    show(seen);
+    edit(draft.text, seen);
   };
   const reload = async (): Promise<void> => {
     if (mayDiscardEdit()) await load();
@@ -246,10 +261,13 @@ export function KeyEditor({
       {isOutdated && error === null && (
         <p class="notice warning" role="status">
           Another client has changed this key{leaseAsOtherCause(current)}.{" "}
-          {unsaved === undefined ? "Reload" : "Copy your edit, then reload"} to see it.
+          {unsaved === undefined && "Reload to see it."}
         </p>
       )}
       <Alert error={error} />
+      {isOutdated && unsaved !== undefined && (
+        <EditConflict keyName={keyName} base={current} onKeepEdit={(seen) => run(() => keepEdit(seen))} />
+      )}
       <div class="row">
         {mayWrite && state !== null && (
           <button

@@ -1,4 +1,4 @@
-import { useLayoutEffect, useMemo, useState } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { Alert } from "../alert.tsx";
@@ -29,7 +29,13 @@ export function KeyHistoryPanel({
   onRestore,
 }: KeyHistoryProps) {
   const [history, setHistory] = useState<LoadedHistory | null>(null);
-  const [selected, setSelected] = useState<StampedVersion | null>(null);
+  // Each click makes a new object, so that a second click on a version scrolls to its comparison again.
+  const [selection, setSelection] = useState<{ readonly version: StampedVersion } | null>(null);
+  const selected = selection?.version ?? null;
+  const comparison = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => {
+    comparison.current?.scrollIntoView({ block: "nearest" });
+  }, [selection]);
   const { isRunning, error, run } = useAction();
   const loadMore = (): void =>
     run(async () => setHistory(await fetchKeyHistory(keyName, revisionWhenRead, history)));
@@ -49,7 +55,7 @@ export function KeyHistoryPanel({
       <ol class="lines choices">
         {changes.map((change) => (
           <li key={change.modRevision}>
-            <button aria-current={change === selected} onClick={() => setSelected(change)}>
+            <button aria-current={change === selected} onClick={() => setSelection({ version: change })}>
               <span class="grow">
                 <span class={`line clipped ${change.version === 0 ? "bad" : "mono"}`}>
                   {change.version === 0 ? "Deleted" : <ValueSummary value={change.value} />}
@@ -69,12 +75,14 @@ export function KeyHistoryPanel({
       )}
       {history?.cursor === "" && <EndOfHistoryNotice history={history} none="This key has no changes." />}
       {selected !== null && (
-        <VersionComparison
-          key={selected.modRevision}
-          selectedVersion={selected}
-          loadedVersions={changes}
-          onRestore={onRestore}
-        />
+        <div ref={comparison} class="scrolled-to">
+          <VersionComparison
+            key={selected.modRevision}
+            selectedVersion={selected}
+            loadedVersions={changes}
+            onRestore={onRestore}
+          />
+        </div>
       )}
     </section>
   );
@@ -137,6 +145,19 @@ function VersionComparison({ selectedVersion, loadedVersions, onRestore }: Versi
           </select>
         </label>
       </div>
+      {shown !== null && onRestore !== null && !isPresent && (
+        <div class="row">
+          <button
+            class="primary"
+            aria-disabled={isRunning}
+            // The first click of a double click on a version can scroll this button under the pointer.
+            onClick={({ detail: clicks }) => clicks < 2 && run(() => onRestore(shown))}
+          >
+            Restore revision {formatCount(shown.modRevision)}
+          </button>
+        </div>
+      )}
+      <Alert error={error} />
       <ObjectView value={shown?.value ?? ""} diffBaseValue={base?.value ?? ""}>
         {base === null && selectedVersion.isPreviousCompacted ? (
           <p class="muted">The version before was compacted.</p>
@@ -145,20 +166,12 @@ function VersionComparison({ selectedVersion, loadedVersions, onRestore }: Versi
         )}
         {shown !== null && <FullValueView version={shown} />}
       </ObjectView>
-      <Alert error={error} />
-      {shown !== null && onRestore !== null && !isPresent && (
-        <div class="row">
-          <button class="primary" aria-disabled={isRunning} onClick={() => run(() => onRestore(shown))}>
-            Restore revision {formatCount(shown.modRevision)}
-          </button>
-        </div>
-      )}
     </section>
   );
 }
 
 /** Shows the diff between two versions. `older` is null if the key did not exist. */
-function VersionDiff({
+export function VersionDiff({
   older,
   newer,
 }: {
@@ -202,12 +215,18 @@ function renderDiffPart({ kind, text }: DifferencePart) {
 }
 
 /** Shows a whole value in a collapsed section. It is rendered only when opened, because a value can be megabytes long. */
-function FullValueView({ version: { value, modRevision } }: { readonly version: KeyAtRevision }) {
-  const [isOpen, setOpen] = useState(false);
+export function FullValueView({
+  version: { value, modRevision },
+  startsOpen = false,
+}: {
+  readonly version: KeyAtRevision;
+  readonly startsOpen?: boolean;
+}) {
+  const [isOpen, setOpen] = useState(startsOpen);
   const { text, isBase64 } = useMemo(() => draftFromValue(value), [value]);
   const title = `All of revision ${formatCount(modRevision)}${isBase64 ? ", in base64" : ""}`;
   return (
-    <details onToggle={(event) => setOpen(event.currentTarget.open)}>
+    <details open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>{title}</summary>
       {isOpen && <textarea class="mono" rows={7} readOnly aria-label={title} value={text} />}
     </details>

@@ -175,7 +175,7 @@ function KeyBrowser({ urlState, edits, readableRange, mayCreateKeys, mayWrite }:
               key={`deleted ${searched}`}
               range={range}
               substringFilter={containing}
-              liveChanges={changes}
+              newestSeenRevision={newestSeenRevision ?? 0}
               selectedKey={selected}
               onSelect={select}
             />
