@@ -36,7 +36,7 @@ function simulateTime(): void {
       const method = path.replace("./v3/raftkv/", "");
       requests += 1;
       if (!replies.has(method)) replies.set(method, await (await realFetch(path, options)).json());
-      return { ok: true, json: () => structuredClone(replies.get(method)) };
+      return { ok: true, text: async () => JSON.stringify(replies.get(method)) };
     },
     hasReplies() {
       // Preact starts its effects with timers.
