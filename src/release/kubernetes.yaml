@@ -127,7 +127,7 @@ spec:
                     app.kubernetes.io/name: raftkv
       containers:
         - name: raftkv
-          image: raftkv:0.8.0
+          image: raftkv:0.9.0
           command: [raftkv, etcd]
           args:
             - --name=$(POD_NAME)
@@ -233,7 +233,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: backup
-          image: raftkv:0.8.0
+          image: raftkv:0.9.0
           command: [raftkv, backup, run]
           args:
             - /var/lib/raftkv/archive
