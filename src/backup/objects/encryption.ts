@@ -5,6 +5,7 @@
  */
 import { hash, hkdfSync } from "node:crypto";
 import { readFile, stat } from "node:fs/promises";
+import type { Recipient } from "age-encryption";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { decodeTextFile } from "../../base/text-encoding.ts";
 import { ChunkReader } from "./chunk-reader.ts";
@@ -103,18 +104,23 @@ export class ArchiveKeyring {
   /** Begins a file in the `age` encryption format. Returns the file's first bytes (header and nonce) and its file key. */
   async newHeader(): Promise<{ readonly start: Uint8Array; readonly fileKey: Uint8Array }> {
     const { Encrypter, Stanza } = await import("age-encryption");
+    const parser = new Encrypter();
+    for (const recipient of this.#recipientPublicKeys) parser.addRecipient(recipient);
+    // The library parses public keys only into this private field.
+    const recipients: readonly Recipient[] = parser["recipients"];
+    const fingerprints = this.#recipientPublicKeys.map(publicKeyFingerprint);
     const encrypter = new Encrypter();
     let fileKey: Uint8Array = new Uint8Array();
-    for (const recipient of this.#recipientPublicKeys) encrypter.addRecipient(recipient);
-    // A dummy recipient captures the file key, which the library exposes in no other way.
+    // One recipient writes all stanzas, and captures the file key, which the library exposes in no other way. The library
+    // refuses separate recipients if only some are post-quantum. It counts the fingerprints as such, and a key file has
+    // both kinds while it is rotated from one to the other.
     encrypter.addRecipient({
-      wrapFileKey: (key) => {
+      wrapFileKey: async (key) => {
         fileKey = key;
+        const wrapped = await Promise.all(recipients.map(async (recipient) => recipient.wrapFileKey(key)));
         return [
-          new Stanza(
-            [KEY_FINGERPRINTS_STANZA_NAME, ...this.#recipientPublicKeys.map(publicKeyFingerprint)],
-            new Uint8Array(),
-          ),
+          ...wrapped.flat(),
+          new Stanza([KEY_FINGERPRINTS_STANZA_NAME, ...fingerprints], new Uint8Array()),
         ];
       },
     });

@@ -1,6 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { Decrypter, Encrypter, generateX25519Identity, identityToRecipient } from "age-encryption";
+import {
+  Decrypter,
+  Encrypter,
+  generateHybridIdentity,
+  generateX25519Identity,
+  identityToRecipient,
+} from "age-encryption";
 import { ChunkReader } from "../../../src/backup/objects/chunk-reader.ts";
 import { ArchiveKeyring, decryptStream, encryptStream } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
@@ -121,6 +127,14 @@ test("a missing key and a wrong key are named, and a file with an old and a new 
   ]) {
     expect((await opened(both, each)).toString()).toBe("content");
   }
+});
+
+test("a key file can be rotated from an X25519 key to a post-quantum key", async () => {
+  const postQuantum = await generateHybridIdentity();
+  const both = await ArchiveKeyring.parse("both.txt", `${SECRET}\n${postQuantum}`);
+  const bytes = await stored(both, Buffer.from("content"));
+  for (const key of [KEY, await ArchiveKeyring.parse("new.txt", postQuantum)])
+    expect((await opened(key, bytes)).toString()).toBe("content");
 });
 
 test.each([
