@@ -1,12 +1,14 @@
 /**
  * Writes the TypeScript types of each .proto file beside it, with ts-proto, and lists all messages and services in index.ts.
  * schemas.ts has the parsed files, because parsing them would be a fifth of a start. descriptors.ts has them for server reflection.
+ * client-schema.ts has the part of the schemas that the TypeScript client needs.
  * With --check, it writes nothing, and fails if a file is stale.
  */
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import protobuf from "protobufjs";
+import { CLIENT_METHODS } from "./client-methods.ts";
 import { BYTES_FIELDS, NARROWED_FIELDS, PRESENT_FIELDS } from "./field-types.ts";
 
 const PROTO = import.meta.dir;
@@ -110,9 +112,39 @@ function nameOf(item: protobuf.ReflectionObject | null): string {
   return item?.fullName.slice(1) ?? "never";
 }
 
-function schemaOf(name: string, paths: readonly string[]): string {
+function parseFiles(paths: readonly string[]): protobuf.Root {
   const root = new protobuf.Root();
   for (const path of paths) protobuf.parse(readFileSync(join(PROTO, path), "utf8"), root, { keepCase: true });
+  return root;
+}
+
+/** Removes everything from `root` but CLIENT_METHODS, and the messages and enums that they use. */
+function keepClientMethods(root: protobuf.Root): protobuf.Root {
+  const used = new Set<protobuf.ReflectionObject | null>();
+  for (const [name, methods] of Object.entries<readonly string[]>(CLIENT_METHODS)) {
+    const service = root.lookupService(name);
+    used.add(service);
+    for (const method of service.methodsArray) {
+      method.resolve();
+      if (methods.includes(method.name))
+        used.add(method.resolvedRequestType).add(method.resolvedResponseType);
+      else service.remove(method);
+    }
+  }
+  // The loop also visits what it adds.
+  for (const item of used) {
+    used.add(item?.parent ?? null);
+    if (item instanceof protobuf.Type)
+      for (const field of item.fieldsArray) used.add(field.resolve().resolvedType);
+  }
+  for (const space of root.nestedArray as protobuf.Namespace[]) {
+    for (const item of space.nestedArray) if (!used.has(item)) space.remove(item);
+    if (!used.has(space)) root.remove(space);
+  }
+  return root;
+}
+
+function schemaOf(name: string, root: protobuf.Root): string {
   return `export const ${name}: string = ${JSON.stringify(JSON.stringify(root.toJSON().nested))};`;
 }
 
@@ -132,7 +164,15 @@ await emit("index.ts", indexOf([...files.keys()]));
 const etcdPaths = [...files.keys()].filter((path) => path.startsWith("etcd/"));
 await emit(
   "schemas.ts",
-  [GENERATED, schemaOf("RAFT_SCHEMA", ["raft.proto"]), schemaOf("ETCD_SCHEMA", etcdPaths)].join("\n"),
+  [
+    GENERATED,
+    schemaOf("RAFT_SCHEMA", parseFiles(["raft.proto"])),
+    schemaOf("ETCD_SCHEMA", parseFiles(etcdPaths)),
+  ].join("\n"),
+);
+await emit(
+  "client-schema.ts",
+  `${GENERATED}\n${schemaOf("CLIENT_SCHEMA", keepClientMethods(parseFiles([...files.keys()])))}`,
 );
 // Concatenated sets are one set.
 const descriptors = Buffer.concat(await Promise.all([".", "etcd", "grpc"].map(descriptorsIn)));

@@ -80,7 +80,7 @@ export function errnoOf(error: unknown): string {
   return error instanceof Error && "code" in error ? String(error.code) : "";
 }
 
-const UNSUPPORTED_SYSCALL_ERRNOS: ReadonlySet<unknown> = new Set([
+const UNSUPPORTED_SYSCALL_ERRNOS: ReadonlySet<unknown> = /* @__PURE__ */ new Set([
   "EPERM",
   "EINVAL",
   "ENOSYS",

@@ -21,12 +21,8 @@ import { createUnaryMethod } from "../net/grpc/server/unary-method.ts";
 import { METHODS, RPC } from "../net/methods.ts";
 import { fieldDecoder } from "../net/wire/etcd-codec.ts";
 import { RETRY_IDS_HEADER } from "../net/wire/client-call.ts";
-import {
-  ANSWER_LOST_ERROR,
-  etcdError,
-  NO_CLUSTER_ERROR,
-  NOT_PROPOSED_ERROR,
-} from "../net/wire/etcd-errors.ts";
+import { etcdError } from "../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR, NO_CLUSTER_ERROR, NOT_PROPOSED_ERROR } from "../net/wire/write-errors.ts";
 import { isServingAndHasLeader } from "../api/http/probes.ts";
 import { FENCE_HEADER } from "../api/etcd/cluster/alarm-service.ts";
 import { createHealthWatchMethod } from "../api/etcd/cluster/health-service.ts";

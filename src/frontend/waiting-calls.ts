@@ -10,7 +10,7 @@ import { createStreamingMethod, type ServerStream } from "../net/grpc/server/str
 import { NO_LEASE } from "../engine/kv/key-version.ts";
 import { RESPONSE_HEADER_FIELD } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldDecoder } from "../net/wire/etcd-codec.ts";
-import { ANSWER_LOST_ERROR } from "../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../net/wire/write-errors.ts";
 import { DEFAULT_LOCK_TTL_SECONDS, LEAVES_QUEUE_HEADER } from "../api/etcd/locks/queue.ts";
 import { isVerdict, shouldRetryForwardedCall } from "../routing/calls/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreamRelay } from "./leader-streams.ts";

@@ -2,8 +2,10 @@
  * Generates the modules "raftkv", "raftkv-client" and "raftkv/testing" as JavaScript, because Node.js runs no
  * TypeScript in node_modules. `make generate` runs this script. With --check, it only verifies that the files are up to date.
  *
- * The files are committed, because an install from a git URL may not run build scripts. The ES module only re-exports
- * the CommonJS code, so that a program that loads both gets the same class KvError.
+ * The files are committed, because an install from a git URL may not run build scripts: Bun skips those of untrusted packages,
+ * and so does npm with --ignore-scripts. tests/release/libraries.test.ts keeps the server's code out of them.
+ *
+ * The ES module only re-exports the CommonJS code, so that a program that loads both gets the same class KvError.
  */
 import { join, resolve } from "node:path";
 import { rollup } from "rollup";

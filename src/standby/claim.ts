@@ -20,7 +20,7 @@ import {
 } from "../engine/kv/standby/standby-step.ts";
 import { codecOfNativeMessage } from "../net/wire/definition.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { typedRpc } from "../client/core/rpcs.ts";
+import { typedRpc } from "../client/commands/typed-rpc.ts";
 import { DEFAULT_MEMBER_CALL_TIMEOUT_MS, BULK_DATA_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";
 import type { StandbySyncDependencies } from "./dependencies.ts";
 import { readStandbyNotes, toStoredNotes, updatedNotes, type Notes, type NotesUpdate } from "./notes.ts";

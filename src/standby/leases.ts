@@ -1,7 +1,7 @@
 /** Copies leases by polling. Watch events carry a lease's id but not its TTL, and a lease without keys causes no event. */
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
 import { decodeCopiedVersionsAndLeases, encodeCopiedLease } from "../engine/kv/standby/items.ts";
-import { typedRpc } from "../client/core/rpcs.ts";
+import { typedRpc } from "../client/commands/typed-rpc.ts";
 import { fetchLatestRevision } from "./rpc/calls.ts";
 import type { StandbyWriter } from "./claim.ts";
 import { BULK_DATA_CALL_TIMEOUT_MS, type ClusterLink } from "./rpc/link.ts";

@@ -3,7 +3,7 @@
  * its data instead, because it may have their only copy.
  */
 import { RaftKvError } from "../base/errors.ts";
-import { typedRpc } from "../client/core/rpcs.ts";
+import { typedRpc } from "../client/commands/typed-rpc.ts";
 import { countKeysAtRevision, fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { StandbyWriter, type StandbySyncContext } from "./claim.ts";
 import { checkSnapshotDescendsFromStandby } from "./ancestry-check.ts";

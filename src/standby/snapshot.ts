@@ -15,7 +15,7 @@ import { checkSchema, readEtcdLeases } from "../etcd-files/import.ts";
 import { compactedRevisionIn } from "../etcd-files/items.ts";
 import { readRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
 import { SNAPSHOT_HASH_BYTES } from "../etcd-files/schema.ts";
-import { typedRpc } from "../client/core/rpcs.ts";
+import { typedRpc } from "../client/commands/typed-rpc.ts";
 import type { SnapshotPurpose } from "./rpc/budget.ts";
 import { requireRootPermissions, STATUS_RPC } from "./rpc/calls.ts";
 import type { RevisionChanges } from "./rpc/changes.ts";

@@ -6,7 +6,7 @@ import { hasErrorName, isUnimplemented } from "../client/core/classify.ts";
 import { pause, type Clock } from "../base/clock.ts";
 import { keepAnswersOfMajorityCluster } from "../net/target-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { typedRpc } from "../client/core/rpcs.ts";
+import { typedRpc } from "../client/commands/typed-rpc.ts";
 import { fetchLatestRevision, standbyPreconditionError } from "./rpc/calls.ts";
 import { readStandbyNotes } from "./notes.ts";
 import { isTransientFailure, ClusterLink, type ClusterLinkOptions } from "./rpc/link.ts";

@@ -4,7 +4,7 @@ import { isUnimplemented } from "../client/core/classify.ts";
 import { pause } from "../base/clock.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
-import { typedRpc } from "../client/core/rpcs.ts";
+import { typedRpc } from "../client/commands/typed-rpc.ts";
 import { standbyPreconditionError, STATUS_RPC } from "./rpc/calls.ts";
 import {
   DEFAULT_MEMBER_CALL_TIMEOUT_MS,

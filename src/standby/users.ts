@@ -10,7 +10,7 @@
  * Snapshot downloads are rate-limited (rpc/budget.ts). If the download must wait, the agent marks the standby's users
  * as stale (`isCopyPending`). Until the new users arrive, only root can read the standby's keys (rule Y7).
  */
-import { typedRpc } from "../client/core/rpcs.ts";
+import { typedRpc } from "../client/commands/typed-rpc.ts";
 import { parseAuthStateJson } from "../engine/kv/standby/users.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { probeAuthEnabled, fetchLatestRevision, USER_LIST_RPC, type UnaryRpcClient } from "./rpc/calls.ts";

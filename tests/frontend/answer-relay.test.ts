@@ -17,7 +17,8 @@ import { createStreamingMethod } from "../../src/net/grpc/server/streaming-metho
 import { createUnaryMethod } from "../../src/net/grpc/server/unary-method.ts";
 import { OK_REPLY } from "../../src/routing/calls/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
-import { ANSWER_LOST_ERROR, etcdError } from "../../src/net/wire/etcd-errors.ts";
+import { etcdError } from "../../src/net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../src/net/wire/write-errors.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster } from "./fake-store.ts";

@@ -15,7 +15,8 @@
  */
 import type { MethodDeclaration } from "../../net/declaration.ts";
 import { ERROR_WIRE_MAPPINGS } from "../../net/wire/error-codes.ts";
-import { GrpcError, STATUS, toGrpcErrorOrNull } from "../../net/grpc/status.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import { toGrpcErrorOrNull } from "../../net/grpc/call-errors.ts";
 import type { GrpcMethodImplementation, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { sendMessage } from "../../net/grpc/message.ts";
 import { RPC } from "../../net/methods.ts";

@@ -19,14 +19,12 @@ import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import {
-  ANSWER_LOST_ERROR,
-  DISKS_FULL_ERROR,
   grpcErrorWithReason,
   etcdError,
   FAR_BEHIND_ERROR_TEXT,
-  NOT_PROPOSED_ERROR,
   ETCD_TEXT_BY_REFUSAL,
 } from "../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR, DISKS_FULL_ERROR, NOT_PROPOSED_ERROR } from "../../net/wire/write-errors.ts";
 import type {
   LeaderOnlyRequestHandler,
   HooksToAvoidWaitingForApply,

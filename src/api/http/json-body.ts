@@ -6,7 +6,8 @@
  * count the bytes, and then to send them.
  */
 import type { HttpRequest } from "../../net/grpc/http1/http1.ts";
-import { GrpcError, isDataLoss } from "../../net/grpc/status.ts";
+import { GrpcError } from "../../net/grpc/status.ts";
+import { isDataLoss } from "../../net/grpc/call-errors.ts";
 import { requireRoomForLongLine, type GatewaySlots } from "./gateway-slots.ts";
 import { errorLine } from "./json-errors.ts";
 import {

@@ -9,7 +9,7 @@ import { requireDefined } from "../../base/assert.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RPC } from "../../net/methods.ts";
 import { codecOfNativeMessage } from "../../net/wire/definition.ts";
-import { schemaFromJson } from "../../net/wire/etcd-schema.ts";
+import { schemaFromJson } from "../../net/wire/schema.ts";
 
 const { Get, Put, Delete, List } = RPC.FrontEnd;
 const KEY_CALLS: ReadonlySet<string> = new Set([Get, Put, Delete, List].map(({ path }) => path.slice(1)));

@@ -216,7 +216,7 @@ export class MessageWriter {
   }
 }
 
-const sharedWriter = new MessageWriter();
+const sharedWriter = /* @__PURE__ */ new MessageWriter();
 
 /** Returns a message with these fields, in this order. */
 export function encodeMessage(fields: readonly Field[]): Buffer {

@@ -1,7 +1,8 @@
 import { findErrorStatus, isUnimplemented } from "../core/classify.ts";
 import { type Dialer, ANONYMOUS_PLAINTEXT_DIALER } from "../../net/dialer.ts";
 import { STATUS } from "../../net/grpc/status.ts";
-import { rpcByName, RPCS } from "../core/rpcs.ts";
+import { etcdSchema } from "../../net/wire/etcd-schema.ts";
+import { rpcInSchema, RPCS } from "../core/rpcs.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../../proto/index.ts";
 import type { CodecOptions } from "../../net/wire/message-codec.ts";
@@ -80,7 +81,7 @@ export class EtcdClient implements Disposable {
     timeoutMs?: number,
   ): Promise<EtcdResponse<M>> {
     const [service = "", name = ""] = method.split("/");
-    const rpc = rpcByName(`etcdserverpb.${service}`, name, CODEC_OPTIONS);
+    const rpc = rpcInSchema(etcdSchema, `etcdserverpb.${service}`, name, CODEC_OPTIONS);
     try {
       return (await this.#connection.call(rpc, request, timeoutMs)) as EtcdResponse<M>;
     } catch (error) {

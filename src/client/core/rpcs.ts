@@ -1,11 +1,12 @@
 /** The descriptors of the gRPC methods that clients call: their paths and codecs. */
 import type protobuf from "protobufjs";
+import type { CLIENT_METHODS } from "../../../proto/client-methods.ts";
+import { CLIENT_SCHEMA } from "../../../proto/client-schema.ts";
 import type { Services } from "../../../proto/index.ts";
-import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
 import { requireDefined } from "../../base/assert.ts";
-import { etcdSchema, resolveSchemaMethod, schemaFromJson } from "../../net/wire/etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "../../net/wire/message-codec.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
+import { resolveSchemaMethod, schemaFromJson } from "../../net/wire/schema.ts";
 
 const SCALAR_FIELD_KINDS = {
   uint32: "number",
@@ -32,32 +33,25 @@ export type RequestFields<Value> = Value extends bigint
       ? readonly RequestFields<Element>[]
       : { readonly [Field in keyof Value]?: RequestFields<Value[Field]> | undefined };
 
-type RpcOf<Types> = Types extends { request: infer Request; response: infer Response }
+export type RpcOf<Types> = Types extends { request: infer Request; response: infer Response }
   ? Rpc<RequestFields<Request>, Response>
   : never;
 
-let cachedNativeSchema: protobuf.Namespace | null = null;
-
-/** Returns the descriptor of a method, with the types of its messages. */
-export function typedRpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
-  service: Service,
-  name: Name,
-): RpcOf<Services[Service][Name]> {
-  return rpcByName(service, name, ETCD_CODEC_OPTIONS) as RpcOf<Services[Service][Name]>;
-}
-
 /**
- * Returns the descriptor of a method. `options` apply only to etcd's messages. The schema is parsed on first use, so
+ * Returns the descriptor of a method. `etcdOptions` apply only to etcd's messages. `schema` is called on first use, so
  * that a member that merely imports this module does not pay for parsing.
  */
-export function rpcByName(service: string, name: string, options: CodecOptions): Rpc<object, object> {
-  const isNative = service.startsWith("raft.");
+export function rpcInSchema(
+  schema: () => protobuf.Namespace,
+  service: string,
+  name: string,
+  etcdOptions: CodecOptions = ETCD_CODEC_OPTIONS,
+): Rpc<object, object> {
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
-    const schema = isNative ? (cachedNativeSchema ??= schemaFromJson(RAFT_SCHEMA)) : etcdSchema();
-    const type = resolveSchemaMethod(schema, service, name)[side];
+    const type = resolveSchemaMethod(schema(), service, name)[side];
     return MessageCodec.of(
       requireDefined(type, `no RPC ${name}`),
-      isNative ? NATIVE_API_CODEC_OPTIONS : options,
+      service.startsWith("raft.") ? NATIVE_API_CODEC_OPTIONS : etcdOptions,
     );
   };
   let [request, response]: [MessageCodec?, MessageCodec?] = [];
@@ -68,21 +62,34 @@ export function rpcByName(service: string, name: string, options: CodecOptions):
   };
 }
 
+let cachedClientSchema: protobuf.Namespace | null = null;
+
+function clientSchema(): protobuf.Namespace {
+  return (cachedClientSchema ??= schemaFromJson(CLIENT_SCHEMA));
+}
+
+function clientRpc<
+  Service extends keyof typeof CLIENT_METHODS,
+  Name extends (typeof CLIENT_METHODS)[Service][number] & keyof Services[Service],
+>(service: Service, name: Name): RpcOf<Services[Service][Name]> {
+  return rpcInSchema(clientSchema, service, name) as RpcOf<Services[Service][Name]>;
+}
+
 export const RPCS = {
-  range: typedRpc("etcdserverpb.KV", "Range"),
-  put: typedRpc("etcdserverpb.KV", "Put"),
-  txn: typedRpc("etcdserverpb.KV", "Txn"),
-  watch: typedRpc("etcdserverpb.Watch", "Watch"),
-  grant: typedRpc("etcdserverpb.Lease", "LeaseGrant"),
-  revoke: typedRpc("etcdserverpb.Lease", "LeaseRevoke"),
+  range: clientRpc("etcdserverpb.KV", "Range"),
+  put: clientRpc("etcdserverpb.KV", "Put"),
+  txn: clientRpc("etcdserverpb.KV", "Txn"),
+  watch: clientRpc("etcdserverpb.Watch", "Watch"),
+  grant: clientRpc("etcdserverpb.Lease", "LeaseGrant"),
+  revoke: clientRpc("etcdserverpb.Lease", "LeaseRevoke"),
   /** LeaseKeepAlive is a stream, but with one request and one response it can be called like a unary method. */
-  renew: typedRpc("etcdserverpb.Lease", "LeaseKeepAlive"),
-  timeToLive: typedRpc("etcdserverpb.Lease", "LeaseTimeToLive"),
-  members: typedRpc("etcdserverpb.Cluster", "MemberList"),
-  status: typedRpc("etcdserverpb.Maintenance", "Status"),
-  authenticate: typedRpc("etcdserverpb.Auth", "Authenticate"),
-  whoAmI: typedRpc("raft.FrontEnd", "WhoAmI"),
-  changes: typedRpc("raft.History", "Changes"),
+  renew: clientRpc("etcdserverpb.Lease", "LeaseKeepAlive"),
+  timeToLive: clientRpc("etcdserverpb.Lease", "LeaseTimeToLive"),
+  members: clientRpc("etcdserverpb.Cluster", "MemberList"),
+  status: clientRpc("etcdserverpb.Maintenance", "Status"),
+  authenticate: clientRpc("etcdserverpb.Auth", "Authenticate"),
+  whoAmI: clientRpc("raft.FrontEnd", "WhoAmI"),
+  changes: clientRpc("raft.History", "Changes"),
 } as const;
 
 export function responseRevision({

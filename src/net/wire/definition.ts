@@ -2,7 +2,7 @@ import type protobuf from "protobufjs";
 import type { ByteChain } from "../../base/byte-chain.ts";
 import { fillLengthPrefix, LENGTH_PREFIX_BYTES } from "../grpc/message.ts";
 import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
-import { schemaFromJson } from "./etcd-schema.ts";
+import { schemaFromJson } from "./schema.ts";
 import { MAX_PUT_MANY_WRITES } from "./arguments.ts";
 import { truncateEncodedWrites } from "../../engine/kv/commands/write-codec.ts";
 import { DECODE_AS_CURSOR_FIELD_OPTION, MessageCodec } from "./message-codec.ts";

@@ -3,7 +3,8 @@ import type { Messages } from "../../../proto/index.ts";
 import { requireDefined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { etcdSchema, resolveSchemaMethod } from "./etcd-schema.ts";
+import { etcdSchema } from "./etcd-schema.ts";
+import { resolveSchemaMethod } from "./schema.ts";
 import { MessageCodec, type CodecOptions } from "./message-codec.ts";
 import type { MessageToSend } from "./wire.ts";
 

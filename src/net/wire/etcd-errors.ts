@@ -121,25 +121,7 @@ export function grpcErrorWithReason(reason: ErrorReason, status: number, message
   return new GrpcError(status, message, [], reason);
 }
 
-export const NOT_PROPOSED_ERROR = grpcErrorWithReason(
-  "notProposed",
-  STATUS.deadlineExceeded,
-  "context deadline exceeded",
-);
-
-export const NO_CLUSTER_ERROR: GrpcError = grpcErrorWithReason(
-  "noCluster",
-  STATUS.unavailable,
-  "etcdserver: no leader",
-);
-
 export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';
-
-export const DISKS_FULL_ERROR: GrpcError = grpcErrorWithReason(
-  "diskFull",
-  STATUS.resourceExhausted,
-  "etcdserver: mvcc: database space exceeded",
-);
 
 /** Returns an error's text for users. It adds the causes that etcd's fixed texts do not name. */
 export function userFacingErrorText(message: string, reason: ErrorReason | null): string {
@@ -149,9 +131,6 @@ export function userFacingErrorText(message: string, reason: ErrorReason | null)
     ? `${text}: the disk is full. Delete keys and compact, or free disk space`
     : text;
 }
-
-/** The error for a write whose outcome can no longer be determined, because the server that should have answered is gone. */
-export const ANSWER_LOST_ERROR = etcdError("request timed out, possibly due to previous leader failure");
 
 /** Converts a decoding error to a gRPC error. The codecs word their errors as etcd does, so the text needs only etcd's prefix. */
 export function argumentError(cause: string | RaftKvError): GrpcError {

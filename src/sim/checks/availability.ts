@@ -3,7 +3,7 @@
  * also across the failure of one member or frontend, unless the client has called that very process.
  */
 import { RETRY_TOO_LATE_REFUSAL } from "../../api/native/refusal.ts";
-import { ANSWER_LOST_ERROR } from "../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../net/wire/write-errors.ts";
 import type { Timeline } from "../world/timeline.ts";
 import { check } from "./violation.ts";
 

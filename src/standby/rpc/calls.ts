@@ -2,7 +2,8 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { hasErrorName } from "../../client/core/classify.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { responseRevision, typedRpc, RPCS } from "../../client/core/rpcs.ts";
+import { typedRpc } from "../../client/commands/typed-rpc.ts";
+import { responseRevision, RPCS } from "../../client/core/rpcs.ts";
 import { BULK_DATA_CALL_TIMEOUT_MS, type ClusterLink } from "./link.ts";
 
 export type UnaryRpcClient = Pick<ClusterLink, "call">;

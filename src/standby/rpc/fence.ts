@@ -8,7 +8,8 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
 import { hasErrorName } from "../../client/core/classify.ts";
-import { typedRpc, RPCS } from "../../client/core/rpcs.ts";
+import { typedRpc } from "../../client/commands/typed-rpc.ts";
+import { RPCS } from "../../client/core/rpcs.ts";
 import { fetchLatestRevision, STATUS_RPC, type UnaryRpcClient } from "./calls.ts";
 
 const ALARM_RPC = typedRpc("etcdserverpb.Maintenance", "Alarm");

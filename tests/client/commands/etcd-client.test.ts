@@ -5,7 +5,7 @@ import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { createUnaryMethod } from "../../../src/net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { RPC } from "../../../src/net/methods.ts";
-import { NOT_PROPOSED_ERROR } from "../../../src/net/wire/etcd-errors.ts";
+import { NOT_PROPOSED_ERROR } from "../../../src/net/wire/write-errors.ts";
 import { RPCS } from "../../../src/client/core/rpcs.ts";
 import { closeAll, startServer } from "../../net/grpc/serving.ts";
 

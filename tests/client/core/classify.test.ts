@@ -2,12 +2,8 @@ import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { errorNameOf, type ErrorName } from "../../../src/client/core/error-names.ts";
 import { classifyErrorStatus, errorStatusOf, hasErrorName } from "../../../src/client/core/classify.ts";
-import {
-  ETCD_ERRORS,
-  etcdError,
-  NOT_PROPOSED_ERROR,
-  type EtcdErrorText,
-} from "../../../src/net/wire/etcd-errors.ts";
+import { ETCD_ERRORS, etcdError, type EtcdErrorText } from "../../../src/net/wire/etcd-errors.ts";
+import { NOT_PROPOSED_ERROR } from "../../../src/net/wire/write-errors.ts";
 import { statusOf } from "../sdk/sessions/scripted-servers.ts";
 
 test.each<[string, ErrorName | null]>([

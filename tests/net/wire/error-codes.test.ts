@@ -3,14 +3,13 @@ import { isVerdict, shouldRetryForwardedCall } from "../../../src/routing/calls/
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { errorCodeFromWire, errorCodeOfStatus, reasonOf } from "../../../src/net/wire/error-codes.ts";
 import {
-  DISKS_FULL_ERROR,
   grpcErrorWithReason,
   userFacingErrorText,
   ETCD_ERRORS,
   etcdError,
-  NOT_PROPOSED_ERROR,
   type EtcdErrorText,
 } from "../../../src/net/wire/etcd-errors.ts";
+import { DISKS_FULL_ERROR, NOT_PROPOSED_ERROR } from "../../../src/net/wire/write-errors.ts";
 
 test("the reason decides, whatever the text is", () => {
   expect(isVerdict(grpcErrorWithReason("verdict", STATUS.unknown, "reworded"))).toBe(true);

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { RETRY_TOO_LATE_REFUSAL } from "../../../src/api/native/refusal.ts";
-import { ANSWER_LOST_ERROR } from "../../../src/net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../../src/net/wire/write-errors.ts";
 import { AvailabilityChecker } from "../../../src/sim/checks/availability.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 

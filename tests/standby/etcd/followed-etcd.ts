@@ -10,7 +10,8 @@
 import { join } from "node:path";
 import { ANONYMOUS_PLAINTEXT_DIALER } from "../../../src/net/dialer.ts";
 import { hasErrorName } from "../../../src/client/core/classify.ts";
-import { typedRpc, RPCS } from "../../../src/client/core/rpcs.ts";
+import { typedRpc } from "../../../src/client/commands/typed-rpc.ts";
+import { RPCS } from "../../../src/client/core/rpcs.ts";
 import { STATUS_RPC, USER_LIST_RPC, type UnaryRpcClient } from "../../../src/standby/rpc/calls.ts";
 import { ClusterLink } from "../../../src/standby/rpc/link.ts";
 import { Deployment } from "../../harness/deployment.ts";

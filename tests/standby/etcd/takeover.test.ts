@@ -1,5 +1,6 @@
 import { expect } from "bun:test";
-import { typedRpc, RPCS } from "../../../src/client/core/rpcs.ts";
+import { typedRpc } from "../../../src/client/commands/typed-rpc.ts";
+import { RPCS } from "../../../src/client/core/rpcs.ts";
 import { ALL_KEYS_REQUEST } from "../../../src/standby/rpc/calls.ts";
 import { UNSAFE_FENCE_WARNING } from "../../../src/standby/takeover/plan.ts";
 import { MIN_DOWNTIME_TO_COUNT_AS_STOPPED_MS } from "../../../src/standby/takeover/stop-check.ts";

@@ -1,6 +1,7 @@
 import { expect } from "bun:test";
 import { mkdir, rm } from "node:fs/promises";
-import { typedRpc, RPCS } from "../../../src/client/core/rpcs.ts";
+import { typedRpc } from "../../../src/client/commands/typed-rpc.ts";
+import { RPCS } from "../../../src/client/core/rpcs.ts";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { needsProgram } from "../../needs.ts";
 import { untilSaid } from "../releases/pair.ts";

@@ -22,7 +22,8 @@ import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/trans
 import { unconditionalTxn, type TxnOperation } from "../../../engine/kv/txn/transaction.ts";
 import { decodeWithinLimits } from "../../../net/requests/request-cursor.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
-import { ANSWER_LOST_ERROR, etcdError } from "../../../net/wire/etcd-errors.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../../net/wire/write-errors.ts";
 import type { EtcdContext } from "../context.ts";
 import { revisionInResponseHeader } from "../header.ts";
 import { errorForWriteOutcome, type StoreCaller } from "../../calls/store-access.ts";

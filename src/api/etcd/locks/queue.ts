@@ -16,7 +16,7 @@ import { NO_PERMISSIONS_REQUIRED } from "../../../auth/rights.ts";
 import { FORWARDED_RETRY_IDS_HEADER } from "../../../routing/writes/call-ids.ts";
 import type { StoreCaller } from "../../calls/store-access.ts";
 import { fieldDecoder } from "../../../net/wire/etcd-codec.ts";
-import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../../net/wire/write-errors.ts";
 import { checkHasLeaderIfRequired, rejectOnLeaderLoss } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import type { EtcdContext } from "../context.ts";

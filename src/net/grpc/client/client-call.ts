@@ -9,9 +9,10 @@ import { HeaderField } from "../http2/hpack/header-table.ts";
 import type { UploadPacer } from "../http2/pacer.ts";
 import { headerValue } from "../http2/request-head.ts";
 import type { OutgoingContent, Stream, StreamEndReason, StreamListener } from "../http2/stream.ts";
-import { MessageReader, type MessageReceiver } from "../message.ts";
+import { MessageReader, type MessageReceiver } from "../message-reader.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import { DATA_LOSS_TRAILER, GrpcError, HTTP2_REQUIRED_ERROR, REASON_TRAILER, STATUS } from "../status.ts";
+import { DATA_LOSS_TRAILER, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
+import { HTTP2_REQUIRED_ERROR } from "../call-errors.ts";
 import { formatTimeout } from "../timeout.ts";
 import { callTimeoutMs } from "./round-trips.ts";
 

@@ -5,7 +5,8 @@
 import { frameMessage } from "../message.ts";
 import { MESSAGE_OVERHEAD_BYTES } from "../message-stream.ts";
 import { type CallHandler, type GrpcMethodImplementation, type ServerCall } from "./server-call.ts";
-import { toGrpcErrorOrNull, GrpcError, STATUS } from "../status.ts";
+import { GrpcError, STATUS } from "../status.ts";
+import { toGrpcErrorOrNull } from "../call-errors.ts";
 import type { Task, FairScheduler } from "./turn-queue.ts";
 import { CALL_OVERHEAD_BYTES } from "./call-memory.ts";
 

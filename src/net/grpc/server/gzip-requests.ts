@@ -7,7 +7,7 @@
 import { gunzip } from "node:zlib";
 import type { MemoryReservation } from "../http2/memory-semaphore.ts";
 import type { Stream } from "../http2/stream.ts";
-import type { MessageReceiver } from "../message.ts";
+import type { MessageReceiver } from "../message-reader.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
 /** The estimated memory overhead of a message queued for decompression, in addition to its content. */

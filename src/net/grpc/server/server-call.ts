@@ -13,15 +13,11 @@ import type {
   StreamListener,
   TrafficCounters,
 } from "../http2/stream.ts";
-import {
-  MessageReader,
-  LENGTH_PREFIX_BYTES,
-  lengthPrefixOf,
-  sendMessage,
-  type MessageReceiver,
-} from "../message.ts";
+import { LENGTH_PREFIX_BYTES, lengthPrefixOf, sendMessage } from "../message.ts";
+import { MessageReader, type MessageReceiver } from "../message-reader.ts";
 import { metadataFields, metadataOf, NO_METADATA, type Metadata } from "../metadata.ts";
-import { toGrpcErrorOrNull, GrpcError, STATUS, isDataLoss, overloadedError } from "../status.ts";
+import { GrpcError, STATUS, overloadedError } from "../status.ts";
+import { toGrpcErrorOrNull, isDataLoss } from "../call-errors.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { parseGrpcTimeoutToMs } from "../timeout.ts";
 import { FairScheduler } from "./turn-queue.ts";

@@ -8,7 +8,7 @@ import { singleKeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../engine/kv/key-version.ts";
 import { unconditionalTxn, type KvOperation } from "../../../engine/kv/txn/transaction.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
-import { ANSWER_LOST_ERROR } from "../../../net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../../net/wire/write-errors.ts";
 import { check } from "../../checks/violation.ts";
 import { describeResponse } from "../../model/evaluation.ts";
 import { DirectToServerClient } from "../../world/clients/direct-client.ts";

@@ -1,7 +1,7 @@
 /** A waiter whose call fails must leave the queue. Its key would otherwise hold the lock until its lease ends. */
 import { expect, spyOn, test } from "bun:test";
 import { StoreAccess } from "../../../../src/api/calls/store-access.ts";
-import { ANSWER_LOST_ERROR } from "../../../../src/net/wire/etcd-errors.ts";
+import { ANSWER_LOST_ERROR } from "../../../../src/net/wire/write-errors.ts";
 import { bytes, failure } from "../../../conformance/any-etcd/etcd-api.ts";
 import { leaderFirst, SimEtcdApi, startFrontend, withCluster } from "../../../frontend/simulated-cluster.ts";
 import { holdLock, queueAt, WAITER } from "./held-lock.ts";
