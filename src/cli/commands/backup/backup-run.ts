@@ -72,7 +72,7 @@ export const backupRunCommand = defineCommand({
   sharedOptions: connectionOptions(5),
   examples: [
     "backup run /mnt/backups/raftkv",
-    "backup run s3://backups/raftkv --address 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --tls client --archive-key backup.key",
+    "backup run s3://backups/raftkv --address 10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001 --tls server --archive-key backup.key",
   ],
   async run({ archive, "of-frontend": ofFrontend, ...values }) {
     refusePodFromOtherNamespace();

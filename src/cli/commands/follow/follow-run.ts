@@ -55,7 +55,7 @@ export const followRunCommand = defineCommand({
   },
   sharedOptions: connectionOptions(10),
   examples: [
-    "follow run 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --address 10.0.1.1:2379,10.0.1.2:2379,10.0.1.3:2379",
+    "follow run 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --address 10.0.1.1:9001,10.0.1.2:9001,10.0.1.3:9001",
   ],
   async run(values) {
     if (values.reload) await refuseThirdClusterInEtcdctlVariables(values);

@@ -26,7 +26,7 @@ export const followStatusCommand = defineCommand({
   arguments: {},
   options: {},
   sharedOptions: connectionOptions(5),
-  examples: ["follow status --address 10.0.1.1:2379"],
+  examples: ["follow status --address 10.0.1.1:9001"],
   async run(values) {
     const side = await standbyLinkOptionsFromFlags(values);
     using standby = new StandbyClient({ standby: side, clock: systemClock, retryTimeoutMs: values.timeout });

@@ -62,7 +62,7 @@ export const followTakeoverCommand = defineCommand({
   },
   sharedOptions: connectionOptions(10),
   examples: [
-    "follow takeover 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --address 10.0.1.1:2379,10.0.1.2:2379,10.0.1.3:2379",
+    "follow takeover 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --address 10.0.1.1:9001,10.0.1.2:9001,10.0.1.3:9001",
   ],
   async run(values) {
     const modes = ["abort", "stopped", "source-is-lost"].filter((name) => name in values.given);
