@@ -173,14 +173,17 @@ export class StandbyAgent {
     const { clock, log } = this.#dependencies;
     for (let [seen, seenMs] = ["", 0]; ; await this.#stopCondition.pause(STANDBY_STATE_POLL_INTERVAL_MS)) {
       const askedMs = clock.nowMs();
+      const wasFenceLifted = this.#fencePoller.isFenceLifted;
       const { state } = await this.#standby.fetchStandbyState();
       const isSlow = clock.nowMs() - askedMs > AGENT_FAILOVER_TIMEOUT_MS / 3;
       if (state === null || this.#stopCondition.isClosed())
         throw new RaftKvError("unavailable", "the cluster is no standby");
       const { hasReleasedWriteAccess, reportedAtMs } = readStandbyNotes(state).agent;
-      this.#fencePoller.standbyState = state;
-      if (phaseOf(state).name !== "sealed") this.#fencePoller.isFenceLifted = false;
+      this.#fencePoller.recordStandbyState(state, askedMs);
       if (this.#fencePoller.isFenceLifted) {
+        // A state that is older than the poll may predate an abort's change of the phase. Acting on it would
+        // interrupt that abort.
+        if (!wasFenceLifted) continue;
         this.#writer?.[Symbol.dispose]();
         this.#writer = await StandbyWriter.acquireWriteAccess(this.#dependencies, this.#standby, state);
         await this.#writer.saveNotes({}, { kind: "changed" });

@@ -22,7 +22,15 @@ const put = (members: Deployment, key: string) =>
   post(members, "kv/put", { key: btoa(key), value: btoa("v") });
 const has = async (members: Deployment, key: string) =>
   (await post(members, "kv/range", { key: btoa(key), serializable: true })).includes("kvs");
-const said = (process: LoggedProcess, text: string) => waitFor(text, () => process.output().includes(text));
+const said = (process: LoggedProcess, text: string) =>
+  waitFor(text, () => process.output().includes(text)).catch(withOutputOf(process));
+/** Like `process.ended`, but rejects if the process keeps running. */
+const endOf = (process: LoggedProcess) =>
+  waitFor("the process ends", () => !process.isRunning).then(() => process.ended, withOutputOf(process));
+const withOutputOf = (process: LoggedProcess) => (error: unknown) => {
+  throw new Error(`${String(error)}\n${process.output()}`);
+};
+const exited = (code: number, text: string) => ({ code, output: expect.stringContaining(text) });
 const kill = (process: LoggedProcess) => process.stop("SIGKILL");
 
 /** A standby that has the key "a", and is proven equal. */
@@ -62,7 +70,8 @@ longTest(
     await said(first, "still accepts connections");
     expect(await put(source, "b")).toContain("corrupt cluster");
     expect((await raftkv("check").ended).output).toContain("A takeover has begun");
-    expect([(await follow("takeover", "--abort").ended).code, (await first.ended).code]).toEqual([0, 1]);
+    expect(await endOf(follow("takeover", "--abort"))).toEqual(exited(0, "The fence is lifted"));
+    expect((await endOf(first)).code).toBe(1);
 
     const client = stack.use(await connect({ endpoints: source.clientAddress(0) }));
     const watch = client.watch({ prefix: "c" })[Symbol.asyncIterator]();
@@ -73,11 +82,12 @@ longTest(
     await kill(second);
     await kill(member);
     const confirmed = follow("takeover", "--yes", "--stopped", "m0");
-    expect([(await confirmed.ended).code, (await agent.ended).code]).toEqual([0, 0]);
+    expect(await endOf(confirmed)).toEqual(exited(0, "The standby has taken over"));
+    expect(await endOf(agent)).toEqual(exited(0, "nothing to follow"));
     expect((await page("readyz")).status).toBe(200);
-    expect((await follow("run").ended).code).toBe(0);
-    const other = await raftkv("follow", "run", standby.clientUrl(0)).ended;
-    expect(other).toMatchObject({ code: 1, output: expect.stringContaining("no standby any more") });
+    expect((await endOf(follow("run"))).code).toBe(0);
+    const other = await endOf(raftkv("follow", "run", standby.clientUrl(0)));
+    expect(other).toEqual(exited(1, "no standby any more"));
     expect((await follow("takeover", "--abort").ended).output).toContain("the fence stays");
 
     stack.use(forward(source.clientAddress(0), standby.clientAddress(0)));
