@@ -73,6 +73,7 @@ export interface Messages {
   readonly "raft.ChildrenReply": raft.ChildrenReply;
   readonly "raft.KeysSize": raft.KeysSize;
   readonly "raft.ChildSize": raft.ChildSize;
+  readonly "raft.FinishedUpgrade": raft.FinishedUpgrade;
   readonly "raft.Limit": raft.Limit;
   readonly "raft.LimitChange": raft.LimitChange;
   readonly "raft.ListLimitsArgs": raft.ListLimitsArgs;
@@ -323,6 +324,9 @@ export interface Services {
   };
   readonly "raft.Sizes": {
     readonly Children: { request: raft.ChildrenArgs; response: raft.ChildrenReply };
+  };
+  readonly "raft.Upgrades": {
+    readonly FinishUpgrade: { request: raft.Empty; response: raft.FinishedUpgrade };
   };
   readonly "raft.Tokens": {
     readonly ReplaceTokenKey: { request: raft.Empty; response: raft.Empty };

@@ -304,6 +304,7 @@ export interface ServerStatus {
   readonly stall?: string;
   readonly clusterVersion?: number;
   readonly supportedVersion?: number;
+  readonly upgradeWaitEndsAtMs?: number;
   readonly alarms: readonly string[];
   readonly diverged: readonly Member[];
   readonly forked: readonly Member[];
@@ -690,6 +691,11 @@ export interface ChildSize {
   readonly isPrefix: boolean;
   readonly stem: Buffer;
   readonly size: KeysSize;
+}
+
+export interface FinishedUpgrade {
+  readonly clusterVersion: number;
+  readonly isUnchanged: boolean;
 }
 
 export interface Limit {

@@ -68,6 +68,7 @@ import { topCommand } from "./commands/cluster/top.ts";
 import { statusCommand } from "./commands/cluster/status.ts";
 import { stopServerCommand } from "./commands/cluster/stop-server.ts";
 import { transferLeadershipCommand } from "./commands/cluster/transfer-leadership.ts";
+import { upgradeFinishCommand } from "./commands/cluster/upgrade-finish.ts";
 import { applyCommand } from "./commands/keys/apply.ts";
 import { undoCommand } from "./commands/keys/undo.ts";
 import {
@@ -126,6 +127,7 @@ export const COMMAND_GROUPS: CommandGroups = {
     memberUpdateCommand,
     memberRemoveCommand,
     transferLeadershipCommand,
+    upgradeFinishCommand,
   ],
   "Space and alarms": [compactCommand, alarmListCommand, alarmDisarmCommand],
   Limits: [limitSetCommand, limitListCommand, limitRemoveCommand],

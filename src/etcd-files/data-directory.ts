@@ -11,7 +11,6 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { clusterInfoAfter, type MemberAttributes } from "../engine/kv/cluster-info.ts";
-import { MIN_VERSION_FOR_REVISION_JUMPS } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { closeOnError, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
@@ -178,9 +177,7 @@ export async function inspectEtcdDirectory(
           return {
             ...imported.state,
             auth,
-            clusterInfo: clusterInfoAfter("conversion", clusterInfo, {
-              version: MIN_VERSION_FOR_REVISION_JUMPS,
-            }),
+            clusterInfo: clusterInfoAfter("conversion", clusterInfo),
           };
         } catch (error) {
           return refuse(error);

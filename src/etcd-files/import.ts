@@ -7,7 +7,7 @@ import { crc32 } from "node:zlib";
 import type { MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { ProtoFields } from "../base/protobuf/proto-fields.ts";
 import { initialClusterInfo } from "../engine/kv/cluster-info.ts";
-import { MIN_SERVING_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import { encodeStateSections, type KvState } from "../engine/kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY_IN_WRITES } from "../engine/kv/log-rules.ts";
@@ -86,7 +86,7 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgressCallbac
     store,
     retryWindow: new RetryWindow(RETRY_WINDOW_CAPACITY_IN_WRITES),
     auth,
-    clusterInfo: initialClusterInfo(MIN_SERVING_CLUSTER_VERSION),
+    clusterInfo: initialClusterInfo(MAX_SUPPORTED_CLUSTER_VERSION),
   };
   // This checksum covers every key and value indirectly, because the sections contain the checksum of each segment.
   let checksum = 0;

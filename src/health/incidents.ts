@@ -16,8 +16,6 @@ import type { ServerStatus } from "../../proto/raft.ts";
 const MIN_CRASHES_FOR_WARNING = 3;
 /** The crash warning ends once a member has been up for this long. */
 const UPTIME_TO_CLEAR_CRASH_WARNING_MS = 3_600_000;
-/** A leader whose members are all up has raised the cluster version by then. */
-const UPTIME_TO_RAISE_CLUSTER_VERSION_MS = 5000;
 
 const DATA_LOSS_NOTES: Readonly<Record<string, string>> = {
   replacedCluster:
@@ -63,11 +61,12 @@ export function incidentWarnings(
         `To restore, run ${raftkvCommandText(flags, "snapshot", "save", "before-restore.backup")}, stop all members, move their files away, and only then ` +
         "restore the backup at each. That loses the writes since the backup. To keep the present data, restart it without --restore.",
     ]);
-  if (awaitsRevisionJump && (server.uptimeMs ?? 0) >= UPTIME_TO_RAISE_CLUSTER_VERSION_MS)
+  if (awaitsRevisionJump)
     warnings.push([
       "writesLost",
       "leads a cluster that has started from copied files, and may give out the revisions of lost writes again. Watchers and caches " +
-        "then keep lost values: restart them. The revision jumps once all members run this release, so start, upgrade or remove the others.",
+        "then keep lost values. The revision jumps when the upgrade is finished: once all members run this release, " +
+        `run ${raftkvCommandText(flags, "upgrade", "finish")}. To keep the way back to the previous release, restart the watchers and caches instead.`,
     ]);
   if (hasUnusedRootPassword)
     warnings.push([

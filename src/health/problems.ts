@@ -332,7 +332,7 @@ function versionProblems(servers: readonly ServerStatus[], naming: MemberLabeler
     problem(
       "mixedVersions",
       null,
-      `The members run different releases: ${each.join("; ")}. Finish the upgrade.`,
+      `The members run different releases: ${each.join("; ")}. Upgrade the others, or go back with all.`,
     ),
   ];
 }

@@ -191,6 +191,11 @@ export const RPC = {
       isOmittedFromClientLoad: true,
     }),
   }),
+  Upgrades: declareService("raft.Upgrades", {
+    FinishUpgrade: declareRpc("cluster", KEYLESS_SPEC, "none", "write", ["raftkv/FinishUpgrade"], {
+      isOmittedFromLatencyMetrics: true,
+    }),
+  }),
   Tokens: declareService("raft.Tokens", {
     ReplaceTokenKey: declareRpc("cluster", KEYLESS_SPEC, "none", "write", ["raftkv/ReplaceTokenKey"], {
       check: "linearizable",

@@ -384,6 +384,7 @@ function clusterVersionsReplyFromStatus(status: ServerStatus, id: MemberId, clus
     kind: "versionsReply",
     clusterVersion: clusterVersionOrDefault(status.clusterVersion),
     maxSupportedClusterVersion: clusterVersionOrDefault(status.supportedVersion),
+    upgradeWaitLeftMs: Math.max(0, (status.upgradeWaitEndsAtMs ?? 0) - (status.timeOfDayMs ?? 0)),
     appliedIndex: status.lastApplied,
   };
 }

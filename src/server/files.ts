@@ -2,6 +2,7 @@
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeDependencies } from "../engine/node/node-parts.ts";
 import { bytesPerLogFileOnSmallDisk } from "../engine/node/maintenance/disk-policy.ts";
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../engine/kv/cluster-version.ts";
 import { DiskSpace } from "../engine/node/maintenance/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { DiskReserve } from "../engine/storage/fs/reserve.ts";
@@ -113,6 +114,10 @@ async function openStorageFiles(
     whenFull: (error) => diskSpace.waitToRetryWrite(error),
     reserve,
     windowBytes: 0,
+    thisStart: {
+      toVersion: system.tuning.maxSupportedClusterVersion?.() ?? MAX_SUPPORTED_CLUSTER_VERSION,
+      sinceMs: Math.floor(system.nowEpochMs()),
+    },
     maxLogFileBytes:
       system.tuning.maxLogFileBytes ??
       bytesPerLogFileOnSmallDisk((await system.diskSize(stateDirectory))?.totalBytes ?? 0),

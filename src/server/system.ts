@@ -32,6 +32,7 @@ interface TotalAndFreeDiskSpace {
 interface MemberTuning {
   readonly reserveUnitBytes?: number | undefined;
   readonly maxLogFileBytes?: number;
+  readonly maxSupportedClusterVersion?: () => number;
   readonly callQueueClock?: Clock | undefined;
   readonly etcdServices?: Pick<EtcdServicesOptions, "leaseTimeSource" | "watchSliceBytes">;
 }

@@ -65,7 +65,8 @@ import { describeOperation } from "./linearizability/history.ts";
 import { checkLinearizability } from "./linearizability/linearizability.ts";
 import { enabledFaults, settingsFromSeed, type SimulationSettings } from "./settings.ts";
 import { PHASE_EVENT_SUBJECT, SimTrace, type TraceEvent } from "./trace.ts";
-import { runAuthAdministrator } from "./world/clients/administrator.ts";
+import { runAuthAdministrator, runUpgradeFinisher } from "./world/clients/administrator.ts";
+import { finishesUpgradeByCommand } from "./world/upgrade.ts";
 import { SimClient } from "./world/clients/client.ts";
 import { createCluster, range, type SimCluster } from "./world/cluster.ts";
 import { runLockContender } from "./world/clients/contender.ts";
@@ -250,6 +251,7 @@ class Simulation {
       ...range(administrators).map((id) => begin(`administrator ${id}`, runAuthAdministrator)),
       ...range(rangeClients).map((id) => begin(`range client ${id}`, runRangeWorkload)),
       ...range(contenders).map((id) => begin(`contender ${id}`, runLockContender)),
+      ...(finishesUpgradeByCommand(this.#settings) ? [begin("upgrader", runUpgradeFinisher)] : []),
       ...startTenants(cluster),
       ...(cluster.random.chance(PROGRAM_CHANCE) ? [this.#newProgram()] : []),
     ];

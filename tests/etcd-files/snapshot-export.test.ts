@@ -293,7 +293,7 @@ test("B8: a data directory that etcdutl has made from the file keeps the limits,
   await fs.writeFile("/restored/member/snap/db", exported(machine).subarray(0, -32));
   await using etcd = await openEtcdDirectory(fs, "/restored");
   const { state } = convertedCluster(etcd, convertedMembers(etcd, false), await etcd.readState(() => {}));
-  expect(state.clusterInfo).toMatchObject({ limits: [limit], version: 6 });
+  expect(state.clusterInfo).toMatchObject({ limits: [limit], version: 5 });
 });
 
 function seenIn(machine: Stamped): unknown {

@@ -39,6 +39,7 @@ import type { Routing } from "../../routing/writes/routing.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 import type { ClientActionAuditor } from "../journal/audit.ts";
+import { createFinishUpgradeMethod } from "../native/upgrade-service.ts";
 import { certificateService, type MemberCertificates } from "../native/certificate-service.ts";
 import { standbyService, type StandbyCopyKeeper } from "../native/standby-service.ts";
 import { WaitingLockCalls } from "./locks/waiting-calls.ts";
@@ -155,6 +156,7 @@ export class EtcdServices {
       createPrefixSizesMethod(context),
       ...certificateService(context),
       ...standbyService(context),
+      createFinishUpgradeMethod(context),
       [RPC.Watch.Watch.path, createWatchMethod(context)],
     ];
   }

@@ -19,7 +19,7 @@ import {
   withRevocation,
   type Revocation,
 } from "../../engine/kv/auth/revocations.ts";
-import { MIN_VERSION_FOR_REVOCATIONS } from "../../engine/kv/cluster-version.ts";
+import { featureWaitsText, MIN_VERSION_FOR_REVOCATIONS } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { CERTIFICATE_ID_PATTERN, certificateIdOf } from "../../net/grpc/tls/certificate-id.ts";
@@ -84,10 +84,8 @@ async function revoke(context: CertificateContext, args: RevocationArgs, call: S
   const { machine } = context;
   const { certificate, ...target } = parseTarget(args);
   const { version } = machine.clusterInfo;
-  if (version < MIN_VERSION_FOR_REVOCATIONS) {
-    const why = `the cluster version is ${version}, and revoking needs ${MIN_VERSION_FOR_REVOCATIONS}`;
-    throw refusal(`${why}: upgrade and start all members, and the version rises by itself`);
-  }
+  if (version < MIN_VERSION_FOR_REVOCATIONS)
+    throw refusal(featureWaitsText("revoking", MIN_VERSION_FOR_REVOCATIONS, version));
   const revocation: Revocation = {
     ...target,
     revokedAtMs: timeOfRevocation(args.revokedAtMs, Math.floor(context.nowEpochMs())),

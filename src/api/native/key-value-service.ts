@@ -128,6 +128,7 @@ export function serverStatus({
 }: NativeKeyValueServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
   const timeOfDayMs = node.wallClock.localWallClockMs;
+  const upgradeWaitEndsAtMs = node.versions.upgradeWaitEndsAtMs();
   const { lagMs: backupLagMs } = node.logFeed.archiveProgress;
   return {
     ...health(),
@@ -144,7 +145,8 @@ export function serverStatus({
     ...incarnationField(identity.incarnation),
     version,
     clusterVersion: node.clusterVersion,
-    supportedVersion: node.maxSupportedClusterVersion,
+    supportedVersion: node.versions.maxSupportedClusterVersion,
+    ...(upgradeWaitEndsAtMs === null ? {} : { upgradeWaitEndsAtMs }),
     snapshotIndex: more.snapshotIndex,
     snapshotBytes: node.health.snapshotBytes,
     firstLogIndex: more.firstLogIndex,

@@ -6,7 +6,7 @@ import { NO_SPACE_ALARM } from "../../engine/kv/cluster-info.ts";
 import { encodeCopiedLease } from "../../engine/kv/standby/items.ts";
 import { addsData, decodeStandbyUpdate, type StandbyUpdate } from "../../engine/kv/standby/standby-step.ts";
 import { visitCopiedVersionsAndLeases } from "../../engine/kv/standby/apply-step.ts";
-import { MIN_VERSION_FOR_REVOCATIONS } from "../../engine/kv/cluster-version.ts";
+import { featureWaitsText, MIN_VERSION_FOR_REVOCATIONS } from "../../engine/kv/cluster-version.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import { encodeAuthStateJson, parseAuthStateJson } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
@@ -140,8 +140,11 @@ async function validateStandbyUpdate(
   decodeStandbyNotes(step.notes);
   const users = step.users === "" ? null : parseAuthStateJson(step.users);
   if (users?.revocations.length && machine.clusterInfo.version < MIN_VERSION_FOR_REVOCATIONS) {
-    const why = `the source has revoked certificates, which need cluster version ${MIN_VERSION_FOR_REVOCATIONS}`;
-    throw new RaftKvError("failedPrecondition", `${why}: upgrade all members of the standby`);
+    const why = featureWaitsText("copying them", MIN_VERSION_FOR_REVOCATIONS, machine.clusterInfo.version);
+    throw new RaftKvError(
+      "failedPrecondition",
+      `the source has revoked certificates. At the standby, ${why}`,
+    );
   }
   if (users?.isEnabled && !machine.auth.isEnabled)
     await context.authEnabling.requireMembersRecogniseEachOther();

@@ -3,7 +3,7 @@
  * quotas and rate limits, backup archives, the cluster version, and the standby state.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import { FIRST_CLUSTER_VERSION } from "./cluster-version.ts";
+import { FIRST_CLUSTER_VERSION, MIN_SERVING_CLUSTER_VERSION } from "./cluster-version.ts";
 import {
   LIMIT_KINDS,
   isWellFormedLimit,
@@ -114,7 +114,7 @@ const DECLARATIONS: { readonly [Name in keyof ClusterSettings]: SettingDeclarati
       initial: FIRST_CLUSTER_VERSION,
       encode: (version) => (version > FIRST_CLUSTER_VERSION ? [{ kind: "version", version }] : []),
       hash: null,
-      survives: { restore: false, force: true, conversion: true },
+      survives: { restore: true, force: true, conversion: true },
     },
     members: {
       initial: new Map(),
@@ -184,12 +184,17 @@ export function initialClusterInfo(version: number = FIRST_CLUSTER_VERSION): Clu
 export function clusterInfoAfter(
   recovery: Recovery,
   former: ClusterSettings,
-  replaced: Partial<ClusterSettings>,
+  replaced: Partial<ClusterSettings> = {},
 ): ClusterInfo {
   const surviving = settingsFrom((name) =>
     DECLARATIONS[name].survives[recovery] ? former[name] : DECLARATIONS[name].initial,
   );
-  return clusterInfoOf(surviving, replaced);
+  return clusterInfoOf({ ...surviving, version: clusterVersionAfterRecovery(surviving) }, replaced);
+}
+
+/** A recovery keeps the version of its data, so that it does not end the way back to the previous release (rule V6). */
+export function clusterVersionAfterRecovery({ version }: Pick<ClusterSettings, "version">): number {
+  return Math.max(MIN_SERVING_CLUSTER_VERSION, version);
 }
 
 export function withClusterInfoChange(info: ClusterInfo, change: ClusterInfoChange): ClusterInfo {

@@ -77,6 +77,14 @@ export function clusterVersionOrDefault(field: number | undefined): number {
   return field ?? FIRST_CLUSTER_VERSION;
 }
 
+/** Explains why a feature that needs a higher cluster version is refused. */
+export function featureWaitsText(feature: string, neededVersion: number, clusterVersion: number): string {
+  return (
+    `the cluster version is ${clusterVersion}, and ${feature} needs ${neededVersion}. Once all members run this release, ` +
+    'run "raftkv upgrade finish". The members cannot go back to the previous release afterwards'
+  );
+}
+
 /** Returns an error if `program` is too old for the cluster version, otherwise null. */
 export function programTooOldError(
   clusterVersion: number,

@@ -110,6 +110,8 @@ export interface NodeDependencies {
   readonly corruptionCheckIntervalMs?: number;
   /** Lets a simulated node act as another release. Defaults to MAX_SUPPORTED_CLUSTER_VERSION. */
   readonly maxSupportedClusterVersion?: () => number;
+  /** How long an upgrade can be taken back (rule V6). Defaults to UPGRADE_WAIT_MS. */
+  readonly upgradeWaitMs?: number;
   readonly clock: Clock;
   /** Returns the wall-clock time in ms, used only to stamp revisions. Without it, revisions get no timestamps. */
   readonly nowEpochMs?: () => number;

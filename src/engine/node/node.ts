@@ -91,7 +91,7 @@ export class Node {
   readonly #turnRunner: TurnRunner;
   readonly hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
-  readonly #clusterVersionMonitor: ClusterVersionMonitor;
+  readonly versions: ClusterVersionMonitor;
   readonly #observers: NodeObserver[] = [];
   #isTurnRequested = false;
   #state: "running" | "stopping" | "failed" = "running";
@@ -192,7 +192,7 @@ export class Node {
     const applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
-    this.#clusterVersionMonitor = new ClusterVersionMonitor(this.#context, execute);
+    this.versions = new ClusterVersionMonitor(this.#context, execute, recovered.upgrade?.sinceMs);
     this.#turnRunner = new TurnRunner({
       context: this.#context,
       raft: this.#raft,
@@ -204,7 +204,7 @@ export class Node {
       readBarrier: this.#readBarrier,
       leaderTransfers: this.#leaderTransfers,
       housekeepingSchedule: this.#housekeepingSchedule,
-      clusterVersionMonitor: this.#clusterVersionMonitor,
+      clusterVersionMonitor: this.versions,
       maintenance: this.maintenance,
       hasher: this.hasher,
       logFeed: this.logFeed,
@@ -287,10 +287,6 @@ export class Node {
 
   get clusterVersion(): number {
     return this.#context.machine.clusterInfo.version;
-  }
-
-  get maxSupportedClusterVersion(): number {
-    return this.#clusterVersionMonitor.maxSupportedClusterVersion;
   }
 
   /**
@@ -378,8 +374,7 @@ export class Node {
     if (refusal !== null) return refusal;
     if (request.kind === "snapshotChunk") return this.maintenance.snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handleReadIndex(request);
-    if (request.kind === "versions")
-      return Promise.resolve(this.#clusterVersionMonitor.buildClusterVersionReply());
+    if (request.kind === "versions") return Promise.resolve(this.versions.buildClusterVersionReply());
     if (request.kind === "fetchValues")
       return Promise.resolve(this.maintenance.valueRepair.handleFetchValuesRequest(request));
     if (request.kind === "hashState") return Promise.resolve(this.hasher.handleHashRequest(request));
@@ -459,10 +454,7 @@ export class Node {
       if (result.kind === "applied") notifyIfAdminCommand(this.#observers, entry, command);
       if (command.kind === "jump") this.#givenUpWrites.onJumpApplied();
       if (command.kind === "standby") this.maintenance.valueRepair.attachToStore();
-      if (
-        command.kind === "clusterInfo" &&
-        this.#clusterVersionMonitor.stopIfUnsupported(this.clusterVersion)
-      )
+      if (command.kind === "clusterInfo" && this.versions.stopIfUnsupported(this.clusterVersion))
         return false;
     }
     this.maintenance.snapshotTaker.recordAppliedBytes(

@@ -134,6 +134,8 @@ export interface ClusterVersionReply {
   readonly clusterVersion: number;
   /** The highest cluster version that the member's binary supports. */
   readonly maxSupportedClusterVersion: number;
+  /** How much is left of the member's wait after its upgrade (rule V6). */
+  readonly upgradeWaitLeftMs: number;
   readonly appliedIndex: LogIndex;
 }
 

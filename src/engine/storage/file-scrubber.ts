@@ -173,7 +173,11 @@ export class FileScrubber {
       const found = decodeStateFile(path, bytes);
       if (JSON.stringify(found.identity) !== JSON.stringify(current.identity))
         throw unusableFileError(path, "another server's file has replaced it while the server was running");
-      if (Buffer.compare(encodeStateFile(found), encodeStateFile(current)) !== 0)
+      // A full disk may have kept the start of an upgrade out of the file (upgrade-start.ts).
+      if (
+        Buffer.compare(encodeStateFile({ ...found, upgrade: current.upgrade }), encodeStateFile(current)) !==
+        0
+      )
         throw corruptFileError(path, null, "it is an older copy");
     });
     const isReplaced = (): boolean => stateFile.current !== current;

@@ -101,7 +101,9 @@ import {
   type StateFileContent,
   writeCopyOfStateFile,
   writeCopyOfStateFileAtStartup,
+  type UpgradeStart,
 } from "./state-file.ts";
+import { recordUpgradeStart } from "./upgrade-start.ts";
 import type { RecoveredStorage, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
@@ -145,6 +147,8 @@ export interface OpenOptions extends LogOptions {
   readonly reserve?: DiskReserve;
   /** How many bytes of the newest committed entries are loaded into memory. Default: all. */
   readonly windowBytes?: number;
+  /** The present time, and the highest cluster version of this release. Without it, no upgrade is recorded. */
+  readonly thisStart?: UpgradeStart;
 }
 
 /**
@@ -245,7 +249,12 @@ export async function openServerStorage(
     const known = await commitFiles.readIndexAndDeleteCleanStopFile(found.terms);
     const copyState = (next: StateFileContent): Promise<void> =>
       writeCopyOfStateFile(plainFs, directory, next);
-    const stateFile = new StateFile(retryingFs, files.stateFile, stateFileContent, copyState);
+    const { thisStart } = options;
+    const state =
+      thisStart === undefined
+        ? stateFileContent
+        : await recordUpgradeStart(fs, files, stateFileContent, thisStart);
+    const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
     const saveNames: DiskLogDependencies["saveLogFileNames"] = (log, syncNamed) =>
       stateFile.save({ log }, syncNamed);
     const log = await DiskLog.open(
@@ -269,7 +278,7 @@ export async function openServerStorage(
     );
     await closeOnError(log, () =>
       closeOnError(endMark, async () => {
-        await writeCopyOfStateFileAtStartup(plainFs, directory, stateFileContent);
+        await writeCopyOfStateFileAtStartup(plainFs, directory, state);
         // Sync even if nothing has changed. The previous process may have deleted the file that records a clean stop,
         // and been killed before its own sync. That file must not reappear after a power loss.
         await fs.syncDirectory(directory);
@@ -301,6 +310,7 @@ export async function openServerStorage(
         hardState,
         snapshot,
         log: saved,
+        ...(state.upgrade && { upgrade: state.upgrade }),
         descriptionsOfRepairs: [...converted, ...descriptionsOfRepairs],
         ...known,
       },

@@ -14,6 +14,7 @@
  *     "raisedAt": [2, 9],                       from format 6 on: the log indexes that raised the cluster version
  *                                               (raised-format.ts); in format 5, a number instead of an array
  *     "segments": [3, 1, 2],                    from format 5 on: the numbers of the snapshot's value segments
+ *     "upgrade": { "toVersion": 6, "sinceMs": … },   only after an upgrade (upgrade-start.ts)
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }
  *
@@ -62,6 +63,14 @@ export interface StateFileContent {
    * in the snapshot file itself.
    */
   readonly segments?: readonly number[] | undefined;
+  readonly upgrade?: UpgradeStart | undefined;
+}
+
+/** The first start of a release that supports a higher cluster version than the files have. */
+export interface UpgradeStart {
+  readonly toVersion: number;
+  /** By the member's wall clock. */
+  readonly sinceMs: number;
 }
 
 /** The state file of a running server. Calls of `save` must not overlap. */
@@ -172,10 +181,11 @@ export function encodeStateFile({
   log,
   raisedAt,
   segments,
+  upgrade,
 }: StateFileContent): Uint8Array {
   const format = fileFormatForClusterVersion(clusterVersionAt(raisedAt));
   const raised = raisedAt?.length === 1 ? raisedAt[0] : raisedAt;
-  const fields = { format, identity, hardState, snapshot, log, raisedAt: raised, segments };
+  const fields = { format, identity, hardState, snapshot, log, raisedAt: raised, segments, upgrade };
   return Buffer.from(`${JSON.stringify({ ...fields, checksum: checksumOf(fields) }, null, 2)}\n`);
 }
 
@@ -191,7 +201,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): StateFileConte
   )
     throw wrongFormatError(path, format, NEWEST_FILE_FORMAT);
   if (checksum !== checksumOf(fields)) throw corruptFileError(path, null, "the checksum does not match");
-  const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
+  const { identity, hardState, snapshot, log, raisedAt, segments, upgrade } = fields;
   return {
     identity,
     hardState,
@@ -199,6 +209,7 @@ export function decodeStateFile(path: string, bytes: Uint8Array): StateFileConte
     log,
     ...(raisedAt === undefined ? {} : { raisedAt: [raisedAt].flat() }),
     ...(segments === undefined ? {} : { segments }),
+    ...(upgrade === undefined ? {} : { upgrade }),
   };
 }
 

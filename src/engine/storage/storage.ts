@@ -17,6 +17,7 @@ import { type InheritedEtcdIds, NO_INHERITED_ETCD_IDS } from "./member-ids.ts";
 import type { ValueIdentity, IntactCopyLookupResult } from "../kv/damaged-values.ts";
 import type { ServerIdentity } from "./identity.ts";
 import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
+import type { UpgradeStart } from "./state-file.ts";
 
 /** The identity fields of a new cluster whose first members all run this release. */
 export const NEW_CLUSTER_IDENTITY_DEFAULTS: Pick<ServerIdentity, "longIds" | "firstVersion"> = {
@@ -42,6 +43,7 @@ export interface RecoveredStorage {
   /** The snapshot in use; null if the log starts from an empty state. */
   readonly snapshot: SnapshotContent | null;
   readonly log: SavedLog;
+  readonly upgrade?: UpgradeStart;
   /** The commit index stored by `saveCommitIndex`; absent unless the log has that entry. */
   readonly committed?: { readonly index: LogIndex; readonly coversServed: boolean };
   /** One message for each repair made during recovery, such as the truncation of a torn write. */

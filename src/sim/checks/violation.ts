@@ -62,6 +62,7 @@ export type CheckedProperty =
   | "Log feed"
   | "Alarms"
   | "Limits"
+  | "Upgrades wait"
   | "Leader without a majority steps down"
   | "Follower without a leader starts an election"
   | "A leader is elected"

@@ -14,6 +14,7 @@ import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import { addressOfServer } from "./network.ts";
 import type { HostProcess } from "./os/host-process.ts";
 import { givenSecretPath, simulatedServerOptions } from "./os/system.ts";
+import { supportedVersionOf } from "./upgrade.ts";
 
 /** The possible sizes of a watch response. Most are small, so that lagging watches need several messages and fragments. */
 const WATCH_RESPONSE_BYTES_CHOICES = [100, 100, 3000] as const;
@@ -80,6 +81,7 @@ export function memberOptions(server: MemberMachine, start: MemberStart): Server
       tuning: {
         reserveUnitBytes: diskReserveUnitBytes ?? undefined,
         maxLogFileBytes: Math.min(settings.maxSegmentBytes, (diskReserveUnitBytes ?? Infinity) / 4),
+        maxSupportedClusterVersion: () => supportedVersionOf(id, process.network.environment),
         callQueueClock: settings.rangeClients > 0 ? clockWithCpuCost(server, process, random) : undefined,
         etcdServices: {
           leaseTimeSource: acceleratedClock(process, settings.leaseSpeed),

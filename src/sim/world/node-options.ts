@@ -1,7 +1,3 @@
-import {
-  MIN_SERVING_CLUSTER_VERSION,
-  MAX_SUPPORTED_CLUSTER_VERSION,
-} from "../../engine/kv/cluster-version.ts";
 import { TARGET_SECTION_CHARS } from "../../engine/kv/state/sections.ts";
 import type { NodeLimits } from "../../engine/node/node-parts.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -9,6 +5,7 @@ import type { EngineDependencies } from "../../server/engine.ts";
 import type { SimEnvironment } from "../environment.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { SIMULATED_CONFIG } from "./member-process.ts";
+import { simulatedUpgradeWaitMs, supportedVersionOf } from "./upgrade.ts";
 
 /** The rate limit of snapshot transfers, high enough that the pauses between chunks hardly matter. */
 const SNAPSHOT_BYTES_PER_SECOND = 1_000_000;
@@ -41,14 +38,9 @@ export function nodeOptions(
   | "config"
   | "corruptionCheckIntervalMs"
   | "maxSupportedClusterVersion"
+  | "upgradeWaitMs"
 > {
-  const { maxBatchEntries, maxInflight, snapshot, upgradeAtUs } = settings;
-  // If the run changes membership, upgrade all servers at once. A rolling upgrade would let the simulated operator add
-  // a server that is too old for its cluster.
-  const isRolling = !settings.faults.includes("membership") && upgradeAtUs <= settings.faultPhaseUs;
-  const upgradedUs = isRolling
-    ? (upgradeAtUs * (id + 1)) / (settings.servers + settings.spares)
-    : upgradeAtUs;
+  const { maxBatchEntries, maxInflight, snapshot } = settings;
   // In some runs, give members 0, 3 and 6 a longer election timeout. `maxInflight === 1` serves only to select a third
   // of the runs.
   const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = SIMULATED_CONFIG.raft;
@@ -74,8 +66,8 @@ export function nodeOptions(
     fileRetentionOptions: { heldFileBudgetBytes: settings.heldBytes, keepForExternalDirCopyMs: 0 },
     config,
     corruptionCheckIntervalMs: 2000,
-    maxSupportedClusterVersion: () =>
-      timeline.nowUs >= upgradedUs ? MAX_SUPPORTED_CLUSTER_VERSION : MIN_SERVING_CLUSTER_VERSION,
+    maxSupportedClusterVersion: () => supportedVersionOf(id, { settings, timeline }),
+    upgradeWaitMs: simulatedUpgradeWaitMs(settings),
     snapshots: {
       entries: snapshot.everyEntries || Infinity,
       bytes: Infinity,

@@ -5,6 +5,7 @@ import type { EnvironmentWithChecks } from "../checks/observed-node.ts";
 import { Violation } from "../checks/violation.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
 import type { MemberId, Term } from "../../engine/raft/entry.ts";
+import { checkUpgradeHasWaited } from "./upgrade.ts";
 
 interface CheckedServer {
   readonly id: MemberId;
@@ -21,9 +22,13 @@ interface CheckedServer {
 export function reportNodeEventToChecks(
   server: CheckedServer,
   event: NodeEvent,
-  { faultCounter, checks }: EnvironmentWithChecks,
+  environment: EnvironmentWithChecks,
 ): void {
+  const { faultCounter, checks } = environment;
   switch (event.kind) {
+    case "clusterVersionRaised":
+      checkUpgradeHasWaited(server.id, event.version, environment);
+      break;
     case "snapshotTaken":
       faultCounter.increment("snapshotTaken");
       break;

@@ -55,6 +55,8 @@ export class NodeCluster {
   readonly versions = new Map<MemberId, number>();
   /** For servers that start from now on without a snapshot. */
   firstVersion = MIN_SERVING_CLUSTER_VERSION;
+  /** For the nodes that start from now on. */
+  upgradeWaitMs = 0;
   readonly machines = new Map<MemberId, KvStateMachine>();
   readonly closedTransports = new Set<MemberId>();
   readonly failures: unknown[] = [];
@@ -129,6 +131,7 @@ export class NodeCluster {
       transport: this.#transportOf(id, process),
       storage,
       diskSpace,
+      upgradeWaitMs: this.upgradeWaitMs,
       recovered: storage.recovered(id, this.#created.get(id) ?? [], this.firstVersion),
       machine,
       onEvent: (event) => !process.isDead && this.events.push({ id, event }),

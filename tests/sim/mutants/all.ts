@@ -24,6 +24,7 @@ import { storeMutants } from "./store.ts";
 import { streamMutants } from "./streams.ts";
 import { tenantMutants } from "./tenants.ts";
 import { transferMutants } from "./transfer.ts";
+import { upgradeMutants } from "./upgrades.ts";
 
 export const MUTANTS: readonly Mutant[] = [
   ...electionMutants,
@@ -51,6 +52,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...programMutants,
   ...streamMutants,
   ...accessMutants,
+  ...upgradeMutants,
 ];
 
 /** Throws TypeError for a name that no mutant has. */

@@ -70,7 +70,7 @@ for (const [what, members, changed, script, flags, jumps] of [
 }
 
 longTest(
-  "B2: check reports a jump that waits for the cluster version, until the last member runs",
+  "B2: check reports a jump that waits for the cluster version, until the upgrade is finished",
   async () => {
     const [all, peers] = [[0, 1, 2], { peers: [0, 1, 2], program: EXECUTABLE }];
     await using cluster = await Deployment.create({ style: "etcd" });
@@ -86,6 +86,7 @@ longTest(
       );
     await waitFor("the report", isReported);
     await cluster.start(2, peers);
+    await waitFor("the upgrade is finished", () => cluster.call(0, "raftkv/FinishUpgrade"));
     await waitFor("the jump", async () => (await put(cluster, "new")) > JUMPED);
     expect(await isReported()).toBe(false);
   },

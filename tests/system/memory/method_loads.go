@@ -98,6 +98,7 @@ var methodLoads = []methodLoad{
 	{method: "Backup/ReadBase", continues: "Backup/TakeBase", request: same(fields{5: 0}), isHeavy: true},
 	heavy("Backup/ReadLog", fields{1: storedLeases}),
 	heavy("Backup/ReadHash", empty),
+	light("Upgrades/FinishUpgrade", empty),
 	light("Tokens/ReplaceTokenKey", empty),
 	light("Backup/ReadLineage", empty),
 	light("Backup/ReportArchived", fields{1: "agent", 4: "archive"}),

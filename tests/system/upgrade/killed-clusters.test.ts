@@ -83,6 +83,7 @@ needs("the git history", HAS_HISTORY).longTest.each(RELEASES)(
 
     await cluster.start(1, OPTIONS);
     expect(await contentAt(cluster, 1, revision)).toEqual(expected);
+    await insist(cluster, 1, "raftkv/FinishUpgrade", {});
     const hashes = new Set<unknown>();
     for (const n of OPTIONS.peers) {
       await waitFor(

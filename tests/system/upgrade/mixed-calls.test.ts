@@ -43,11 +43,14 @@ longTest("V1: members and a frontend of 0.8 misread no cursor, condition or tran
   expect(await page(former, (await page(present))["cursor"])).toMatchObject({ code: "INVALID_ARGUMENT" });
   expect(await page(present, (await page(former))["cursor"])).toMatchObject({ entries: [{ key: "k/1" }] });
   expect(await post(present, "kv/txn", PUT_THEN_DELETE)).toMatchObject({
-    message: "etcdserver: duplicate key given in txn request",
+    message: expect.stringMatching(
+      /^etcdserver: duplicate key given in txn request: .*raftkv upgrade finish/,
+    ),
   });
 
   await upgrade(1);
   await upgrade(2);
+  await waitFor("the upgrade is finished", () => cluster.call(0, "raftkv/FinishUpgrade"));
   await waitFor("the cluster accepts the transaction", () => cluster.call(0, "kv/txn", PUT_THEN_DELETE));
   cluster.spawn("frontend", [old, "--servers", cluster.address(0)]);
   const { cursor } = await waitFor("the frontend serves", async () => {

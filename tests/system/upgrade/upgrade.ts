@@ -1,4 +1,4 @@
-/** `make upgrade`: upgrades three members one by one under load (V1 to V4). The argument is the executable of a release. */
+/** `make upgrade`: upgrades three members one by one under load (V1 to V6). The argument is the executable of a release. */
 import assert from "node:assert/strict";
 import { resolve } from "node:path";
 import { $ } from "bun";
@@ -26,7 +26,8 @@ const straight: Plan = async (cluster, step) => {
   await step("m1 is upgraded", () => restart(cluster, 1, NEW));
   await step("m1 serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   await step("m2 is upgraded", () => restart(cluster, 2, NEW));
-  await step("m0 is upgraded", () => restart(cluster, 0, NEW), MAX_SUPPORTED_CLUSTER_VERSION);
+  await step("m0 is upgraded", () => restart(cluster, 0, NEW));
+  await step("the upgrade is finished", () => finishUpgrade(cluster), MAX_SUPPORTED_CLUSTER_VERSION);
   if (OLD_VERSION === MAX_SUPPORTED_CLUSTER_VERSION) return;
   await step(
     "the old program refuses the files of m1",
@@ -101,22 +102,17 @@ const withRollback: Plan = async (cluster, step, load) => {
   await step("m2 is upgraded: each member has run the new program once", () => restart(cluster, 2, NEW));
   for (const n of [0, 2]) await step(`m${n} goes back`, () => restart(cluster, n, OLD));
   for (const n of [0, 1]) await step(`m${n} is upgraded`, () => restart(cluster, n, NEW));
-  await step("m2 is upgraded", () => restart(cluster, 2, NEW), MAX_SUPPORTED_CLUSTER_VERSION);
-  await step(
-    "each member writes a checkpoint, and starts from it",
-    async () => {
-      for (const n of MEMBERS) {
-        await waitFor(`m${n} has a checkpoint`, async () => {
-          await Promise.all(Array.from({ length: 100 }, () => load.write(n)));
-          return cluster.hasCheckpoint(n);
-        });
-        await restart(cluster, n, NEW);
-        await history.check(n);
-      }
-    },
-    MAX_SUPPORTED_CLUSTER_VERSION,
-  );
-  if (OLD_VERSION !== MAX_SUPPORTED_CLUSTER_VERSION) return;
+  await step("m2 is upgraded", () => restart(cluster, 2, NEW));
+  await step("each member writes a checkpoint, and starts from it", async () => {
+    for (const n of MEMBERS) {
+      await waitFor(`m${n} has a checkpoint`, async () => {
+        await Promise.all(Array.from({ length: 100 }, () => load.write(n)));
+        return cluster.hasCheckpoint(n);
+      });
+      await restart(cluster, n, NEW);
+      await history.check(n);
+    }
+  });
   // The cluster version has not risen, so the old program must read all that the new one has written.
   await step("the upgraded cluster serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   for (const n of MEMBERS) {
@@ -127,6 +123,15 @@ const withRollback: Plan = async (cluster, step, load) => {
   }
   await step("m0 is upgraded, to compare the states of all members", () => restart(cluster, 0, NEW));
 };
+
+async function finishUpgrade({ members }: UpgradeOperator): Promise<void> {
+  const command = ["upgrade", "finish", "--user=root:root", "--address", members.clientAddress(1)];
+  await waitFor("the command succeeds", async () => {
+    const { code, stderr } = await members.run(...command);
+    assert.equal(code, 0, stderr);
+    return true;
+  });
+}
 
 async function restart(
   cluster: UpgradeOperator,
@@ -184,4 +189,4 @@ async function run(title: string, plan: Plan): Promise<void> {
 }
 
 await run(`An upgrade from cluster version ${OLD_VERSION}`, straight);
-await run("An upgrade with a rollback halfway", withRollback);
+await run("An upgrade that is taken back halfway, and again at its end", withRollback);

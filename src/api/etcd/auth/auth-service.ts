@@ -2,7 +2,7 @@
 import type { AuthEnabling } from "../../peer/auth-enabling.ts";
 import { decodeUtf8OrNull, type ByteString } from "../../../base/byte-string.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { MIN_VERSION_FOR_REPLACING_TOKEN_KEY } from "../../../engine/kv/cluster-version.ts";
+import { featureWaitsText, MIN_VERSION_FOR_REPLACING_TOKEN_KEY } from "../../../engine/kv/cluster-version.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ROOT_NAME } from "../../../engine/kv/log-rules.ts";
 import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
@@ -129,11 +129,8 @@ async function replaceTokenKey(context: AuthContext, call: ServerCall): Promise<
   const { access, machine } = context;
   const { version } = machine.clusterInfo;
   if (version < MIN_VERSION_FOR_REPLACING_TOKEN_KEY) {
-    const why = `the cluster version is ${version}, and replacing the key needs ${MIN_VERSION_FOR_REPLACING_TOKEN_KEY}`;
-    throw new RaftKvError(
-      "failedPrecondition",
-      `${why}: upgrade and start all members, and the version rises by itself`,
-    );
+    const why = featureWaitsText("replacing the key", MIN_VERSION_FOR_REPLACING_TOKEN_KEY, version);
+    throw new RaftKvError("failedPrecondition", why);
   }
   const change = { kind: "replaceTokenKey", tokenKey: context.generateSecureRandomString() } as const;
   await access.write(call, { kind: "auth", change });

@@ -1,6 +1,6 @@
 /** etcd's KV service. */
 import { BYTES_PER_RESULT_KEY, maxResultKeysInMemory } from "../../../engine/kv/commands/admission.ts";
-import { MIN_VERSION_FOR_DELETING_OWN_PUT } from "../../../engine/kv/cluster-version.ts";
+import { featureWaitsText, MIN_VERSION_FOR_DELETING_OWN_PUT } from "../../../engine/kv/cluster-version.ts";
 import { DamagedValueError } from "../../../engine/kv/damaged-values.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { readSingleKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -19,7 +19,12 @@ import {
 } from "../../../engine/kv/txn/transaction.ts";
 import { ExpiringRevisionPin } from "../../../engine/watch/client-pin.ts";
 import { messageDecoder } from "../../../net/wire/etcd-codec.ts";
-import { etcdError, ETCD_TEXT_BY_REFUSAL, type ErrorReason } from "../../../net/wire/etcd-errors.ts";
+import {
+  etcdError,
+  grpcErrorWithReason,
+  ETCD_TEXT_BY_REFUSAL,
+  type ErrorReason,
+} from "../../../net/wire/etcd-errors.ts";
 import type { ChunkedMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
 import { runPinnedSteps, runStepsOnQueue, failChunksOncePinExpires } from "../long-range.ts";
@@ -259,7 +264,11 @@ async function requireVersionToDeleteOwnPut(
   await context.access.prepareLinearizableRead(call, () =>
     permissionsNeededForOperation(operation, context.machine.store),
   );
-  if (!mayDeleteOwnPut(context)) throw etcdError("duplicate key given in txn request");
+  if (mayDeleteOwnPut(context)) return;
+  const { status, message } = etcdError("duplicate key given in txn request");
+  const { version } = context.machine.clusterInfo;
+  const why = featureWaitsText("deleting a key after its put", MIN_VERSION_FOR_DELETING_OWN_PUT, version);
+  throw grpcErrorWithReason("verdict", status, `${message}: ${why}`);
 }
 
 /** Checks the caller's permissions, which must happen before the transaction's limits are checked. */

@@ -28,6 +28,7 @@ import { findUpgradeRefusals } from "./upgrade-refusals.ts";
 import { surveyEndpoints } from "./survey.ts";
 import type { SuggestedConnectionFlags } from "../../../health/command-text.ts";
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
+import { describeUpgradeWait } from "../../../health/upgrade.ts";
 
 /**
  * How long `raftkv check --stop` waits for lagging followers to receive the entries that were committed before the
@@ -89,6 +90,7 @@ export const checkClusterCommand = defineClientCommand({
       ...source.notes,
       ...peerAccessNotes(members),
       ...upgrade.notes,
+      ...describeUpgradeWait(members, flags),
     ]);
   },
 });

@@ -15,6 +15,7 @@ import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { formatDuration } from "../../../base/format.ts";
 import { roundTripMs } from "../../../health/placement.ts";
 import { standbySummaryLines } from "../../../health/standby.ts";
+import { describeUpgradeWait, upgradeWaitOf } from "../../../health/upgrade.ts";
 import { connectionFlagsForAdvice } from "../../shared/connection/call-flags.ts";
 import { escapeUnprintable } from "../../../base/observability/printable.ts";
 
@@ -37,7 +38,7 @@ export const statusCommand = defineClientCommand({
   details:
     "COMMIT and APPLIED are the index of the last log entry that is committed and applied on the server, SNAPSHOT that " +
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
-    "The round trips between the servers, and any problems, are listed below the table. Problems do not change the exit code, as they do for raftkv check.",
+    "The round trips between the servers, the time until which an upgrade can be taken back, and any problems are listed below the table. Problems do not change the exit code, as they do for raftkv check.",
   defaultTimeoutSeconds: 5,
   loginUnavailableAdvice: "This command also works without --user",
   async run(values) {
@@ -49,18 +50,16 @@ export const statusCommand = defineClientCommand({
     const servers = members.flatMap(({ server }) => server ?? []);
     const versions = servers.map((server) => clusterVersionOrDefault(server.clusterVersion));
     const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
-    const problems = clusterProblems(
-      members,
-      Date.now(),
-      undefined,
-      connectionFlagsForAdvice(values, address),
-    );
+    const flags = connectionFlagsForAdvice(values, address);
+    const problems = clusterProblems(members, Date.now(), undefined, flags);
+    const upgradeWait = upgradeWaitOf(members);
     const backupLagMs = maxBackupLagMs(members);
     const problemLines = problems.map((each) => problemLine({ ...each, text: each.summary ?? each.text }));
     const parts = [
       `${heading}, ${clusterVersionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
       ...roundTripLines(members),
+      ...describeUpgradeWait(members, flags).map((text) => `upgrade: ${text}`),
       ...standbySummaryLines(members).map((note) => escapeUnprintable(note)),
       ...(backupLagMs === null ? [] : [formatBackupSummary(members)]),
       ...describeArchiveGaps(members).map((note) => `note: ${escapeUnprintable(note)}`),
@@ -71,6 +70,7 @@ export const statusCommand = defineClientCommand({
       leaderId,
       version,
       clusterVersion,
+      ...(upgradeWait && { upgradeWaitEndsAt: upgradeWait.endsAt }),
       ...(backupLagMs === null ? {} : { backupLagMs, archives: mergeArchiveStatuses(members) }),
       members,
       problems,

@@ -20,6 +20,7 @@ import { initialConfiguration } from "../../../engine/raft/configuration.ts";
 import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
 import { temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { clusterVersionAfterRecovery } from "../../../engine/kv/cluster-info.ts";
 import { restoredInitialState } from "../../../engine/storage/recovery/restored-state.ts";
 import { openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
 import { createServerStorage } from "../../../engine/storage/server-storage.ts";
@@ -97,7 +98,8 @@ async function writeNewClusterFiles(
 ): Promise<string> {
   const clusterId = randomUUID();
   const members = initialConfiguration([...Array(servers).keys()]);
-  const cluster = { clusterId, members, ...NEW_CLUSTER_IDENTITY_DEFAULTS };
+  const firstVersion = clusterVersionAfterRecovery(backup.state.clusterInfo);
+  const cluster = { clusterId, members, ...NEW_CLUSTER_IDENTITY_DEFAULTS, firstVersion };
   const beginning = restoredInitialState(backup, cluster);
   const { auth } = beginning.snapshot.state;
   try {

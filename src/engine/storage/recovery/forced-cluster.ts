@@ -12,7 +12,6 @@
  * messages.
  */
 import { clusterInfoAfter, type Alarm } from "../../kv/cluster-info.ts";
-import { MIN_SERVING_CLUSTER_VERSION } from "../../kv/cluster-version.ts";
 import { revisionAfterGivingUpWrites, type RevisionBump } from "../../kv/revision-jump.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import { findMemberById, type Configuration } from "../../raft/configuration.ts";
@@ -240,10 +239,7 @@ function stateForNewCluster(old: KvState, id: MemberId, clusterId: string): KvSt
     lineage: recorder.current,
     appliedIndex: old.appliedIndex + 1,
     auth: withDerivedTokenKey(old.auth, clusterId),
-    clusterInfo: clusterInfoAfter("force", old.clusterInfo, {
-      members,
-      version: Math.max(MIN_SERVING_CLUSTER_VERSION, old.clusterInfo.version),
-    }),
+    clusterInfo: clusterInfoAfter("force", old.clusterInfo, { members }),
   };
 }
 

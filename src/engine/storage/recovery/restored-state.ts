@@ -2,7 +2,6 @@
 import { createHmac } from "node:crypto";
 import { AuthState, DUMMY_TOKEN_SIGNING_KEY } from "../../kv/auth/auth-state.ts";
 import { clusterInfoAfter } from "../../kv/cluster-info.ts";
-import { MIN_SERVING_CLUSTER_VERSION, MIN_VERSION_FOR_REVOCATIONS } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import type { InitialServerState } from "../server-storage.ts";
 import type { ServerIdentity } from "../identity.ts";
@@ -11,16 +10,13 @@ import type { SnapshotInfo } from "../snapshot/snapshot-stream.ts";
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
 export function restoredInitialState(
   { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },
-  { clusterId, members, firstVersion = 0 }: Pick<ServerIdentity, "clusterId" | "members" | "firstVersion">,
+  { clusterId, members }: Pick<ServerIdentity, "clusterId" | "members">,
 ): Required<InitialServerState> {
   const auth = withDerivedTokenKey(state.auth, clusterId);
   // A standby's backup may contain a partly received copy of its source. Drop that, because the restored cluster is not
   // a standby.
   state.store.stagedStandbyChunks.clear();
-  const neededVersion =
-    auth.revocations.length > 0 ? MIN_VERSION_FOR_REVOCATIONS : MIN_SERVING_CLUSTER_VERSION;
-  const version = Math.max(firstVersion, neededVersion);
-  const clusterInfo = clusterInfoAfter("restore", state.clusterInfo, { version });
+  const clusterInfo = clusterInfoAfter("restore", state.clusterInfo);
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
     snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },

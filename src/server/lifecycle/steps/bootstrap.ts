@@ -49,6 +49,7 @@ import {
   clusterVersionOrDefault,
   programTooOldError,
 } from "../../../engine/kv/cluster-version.ts";
+import { clusterVersionAfterRecovery } from "../../../engine/kv/cluster-info.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionAfterGivingUpWrites } from "../../../engine/kv/revision-jump.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
@@ -120,8 +121,9 @@ export async function createFilesOrRollBack(
   const beginning = backup === null ? {} : restoredInitialState(backup, identity);
   const { directory, stateFile } = serverPaths(stateDirectory, id);
   const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerDataFile);
+  const ofBackup = backup && { firstVersion: clusterVersionAfterRecovery(backup.state.clusterInfo) };
   try {
-    await createServerStorage(fs, stateDirectory, identity, beginning);
+    await createServerStorage(fs, stateDirectory, { ...identity, ...ofBackup }, beginning);
   } catch (error) {
     if (wasEmpty && !fs.exists(stateFile)) await eraseServer(fs, stateDirectory, id).catch(() => {});
     throw error;

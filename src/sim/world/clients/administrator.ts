@@ -1,3 +1,4 @@
+import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { ProtoFields } from "../../../base/protobuf/proto-fields.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ACCESS_TYPES } from "../../../engine/kv/auth/permission.ts";
@@ -59,6 +60,18 @@ export async function runAuthAdministrator(client: DirectToServerClient): Promis
     if (checks.stateMachineChecker.model.noSpaceAlarmMembers.size === 0) continue;
     await sendAndCheckAlarmRequest(client, LIST);
     await sendAndCheckAlarmRequest(client, DEACTIVATE);
+  }
+}
+
+/** Repeats "raftkv upgrade finish" until it succeeds. */
+export async function runUpgradeFinisher(client: DirectToServerClient): Promise<void> {
+  const { random, checks } = client.cluster;
+  while (await client.sleep(random.int(1, MAX_THINK_TIME_US))) {
+    const answer = await client.call(etcdRequest("raft.Upgrades/FinishUpgrade"), {});
+    if (!(answer instanceof ProtoFields)) continue;
+    const { clusterVersion: version } = checks.stateMachineChecker.model;
+    const isTrue = version === MAX_SUPPORTED_CLUSTER_VERSION && answer.integerField(1) === version;
+    return check("Upgrades wait", isTrue, () => `FinishUpgrade succeeds at cluster version ${version}`);
   }
 }
 

@@ -1,6 +1,5 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { NEWEST_FILE_FORMAT } from "../../../../src/engine/storage/raised-format.ts";
 import { restoreClusterFiles } from "../../../../src/cli/commands/files/restore.ts";
 import { readFlags } from "../../../../src/cli/etcd/flags.ts";
 import { revisionBumpFromFlags } from "../../../../src/cli/shared/revision-bump.ts";
@@ -66,12 +65,9 @@ test("B2: old watchers are told of a bump, also after a checkpoint and another r
   expect((await restored(member, 1)).machine.store.compactedRevision).toBe(bumped + 3);
 });
 
-test("V3: a restored cluster begins with a checkpoint, with or without a bump", async () => {
+test("V6: an old backup is restored in the format of 0.8, with or without a bump", async () => {
   const old = machineAfter([put("a"), { kind: "compact", revision: 2, request: null, routed: null }]);
-  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([
-    NEWEST_FILE_FORMAT,
-    NEWEST_FILE_FORMAT,
-  ]);
+  expect([(await restored(old, 0)).format, (await restored(old, 1)).format]).toEqual([8, 8]);
 });
 
 test("B3: a token of the old cluster is not valid in the restored one", async () => {

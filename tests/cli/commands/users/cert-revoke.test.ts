@@ -187,7 +187,11 @@ longTest(
     await cluster.stop([1]);
     await cluster.start(1, { peers, program: EXECUTABLE });
     await expectServed(cluster, cluster.address(0), "alice");
-    await waitFor("the version rises", async () => (await revoke()).startsWith("revoked"));
+    expect(await revoke()).toContain('run "raftkv upgrade finish"');
+    await waitFor("the version rises", async () =>
+      (await asRoot(cluster, cluster.address(0), "upgrade", "finish")).includes("is 6"),
+    );
+    expect(await revoke()).toStartWith("revoked");
     await expectRevoked(cluster, cluster.address(0), "alice");
   },
 );

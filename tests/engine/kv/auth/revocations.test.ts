@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { initialClusterInfo } from "../../../../src/engine/kv/cluster-info.ts";
 import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import { authSectionValues } from "../../../../src/engine/kv/auth/auth-sections.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
@@ -71,9 +72,9 @@ test("V1: a restored cluster keeps the revocations, and begins at a version that
   );
   const backup = {
     info: { position: { index: 1, term: 1 } },
-    state: { ...new KvStateMachine().state, auth },
+    state: { ...new KvStateMachine().state, auth, clusterInfo: initialClusterInfo(6) },
   };
-  const { state } = restoredInitialState(backup, { clusterId: "c", members: [], firstVersion: 5 }).snapshot;
+  const { state } = restoredInitialState(backup, { clusterId: "c", members: [] }).snapshot;
   expect(state.auth.revocations).toEqual(auth.revocations);
   expect(state.clusterInfo.version).toBe(6);
 });

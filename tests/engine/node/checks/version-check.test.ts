@@ -103,8 +103,9 @@ test("V2: a round begins only when the previous one has ended", async () => {
     raftOptions: { id: 0 },
     transport: { send },
     maxSupportedClusterVersion: () => 6,
+    upgradeWaitMs: 0,
   });
-  const check = new ClusterVersionMonitor(node.context, async () => {});
+  const check = new ClusterVersionMonitor(node.context, async () => ({ kind: "stopping" }));
   const askedAfterPause = async (): Promise<number> => {
     await node.pass(1000);
     check.pollIfDue(node.context.raft.status());
@@ -142,3 +143,51 @@ test("V2: a leader asks an old member at most four times a second", async () => 
   await cluster.clock.advance(999);
   expect(questions).toBeWithin(2, 5);
 });
+
+const WAIT_MS = 100_000;
+
+/** Three members at version 5, whose waits take WAIT_MS. */
+async function clusterThatWaits(): Promise<NodeCluster> {
+  const cluster = new NodeCluster(3);
+  cluster.upgradeWaitMs = WAIT_MS;
+  for (const id of [0, 1, 2]) await cluster.restart(id);
+  await cluster.until(() => cluster.isReady(0));
+  return cluster;
+}
+
+test("V6: the version waits for the member that was upgraded last, and a leader that waits asks nobody", async () => {
+  const cluster = await clusterThatWaits();
+  let questions = 0;
+  cluster.intercept = (from, _to, request) => {
+    if (from === 0 && request.kind === "versions") questions += 1;
+    return request;
+  };
+  install(cluster, 6, 0, 1);
+  await cluster.clock.advance(WAIT_MS / 2);
+  install(cluster, 6, 2);
+  expect(questions).toBe(0);
+  await cluster.clock.advance(WAIT_MS - 2000);
+  expect(await versionsSoon(cluster)).toEqual([5, 5, 5]);
+  expect(questions).toBe(2);
+  await cluster.clock.advance(2000);
+  expect(await versionsSoon(cluster)).toEqual([6, 6, 6]);
+});
+
+test.each(["older", "silent", "behind"])(
+  "V6: finishing the upgrade is refused while a member is %s",
+  async (why) => {
+    const cluster = await clusterThatWaits();
+    const finish = () => cluster.finish(cluster.node(0).versions.finishUpgrade(cluster.clock.nowMs() + 1000));
+    install(cluster, 6, 0, 1, ...(why === "older" ? [] : [2]));
+    cluster.intercept = (_, to, request) =>
+      to === 2 && (why === "silent" || (why === "behind" && request.kind !== "versions")) ? null : request;
+    await fill(cluster, 0, 5);
+    expect<unknown>(await finish()).toEqual({ kind: "refused", obstacles: [{ id: 2, why }] });
+
+    install(cluster, 6, 2);
+    cluster.intercept = (_from, _to, request) => request;
+    expect(await versionsSoon(cluster)).toEqual([5, 5, 5]);
+    expect([await finish(), await finish()]).toEqual([{ kind: "raised" }, { kind: "unchanged" }]);
+    expect(await versionsSoon(cluster)).toEqual([6, 6, 6]);
+  },
+);

@@ -42,8 +42,7 @@
  *
  * Add a new release to these tests and to `backup/present-keys.test.ts`. It replaces the previous release in
  * `LAST_RELEASE` of the Makefile, in `system/outages/outages.ts`, in `release/kubernetes/node.ts` and in
- * `harness/deployment.test.ts`. If a release has the cluster version of this build, `make upgrade` also takes a fully
- * upgraded cluster back to it.
+ * `harness/deployment.test.ts`.
  */
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

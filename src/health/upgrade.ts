@@ -1,0 +1,40 @@
+/** Describes an upgrade that can still be taken back (rule V6). That is a normal state, not a problem. */
+import { clusterVersionOrDefault } from "../engine/kv/cluster-version.ts";
+import type { MemberStatus } from "../net/wire/wire.ts";
+import { raftkvCommandText, type SuggestedConnectionFlags } from "./command-text.ts";
+
+export interface UpgradeWait {
+  readonly toVersion: number;
+  /** The end of the last member's wait, in ISO format. */
+  readonly endsAt: string;
+  readonly isOver: boolean;
+}
+
+/** Returns the wait, or null unless every member that answers runs a release with a higher cluster version. */
+export function upgradeWaitOf(members: readonly MemberStatus[]): UpgradeWait | null {
+  const servers = members.flatMap(({ server }) => (server?.clusterId ? server : []));
+  const ends = servers.flatMap(({ upgradeWaitEndsAtMs }) => upgradeWaitEndsAtMs ?? []);
+  if (ends.length === 0 || ends.length < servers.length) return null;
+  return {
+    toVersion: Math.min(...servers.map(({ supportedVersion }) => clusterVersionOrDefault(supportedVersion))),
+    endsAt: new Date(Math.max(...ends)).toISOString().replace(/\.\d+/, ""),
+    isOver: servers.every(
+      ({ upgradeWaitEndsAtMs = 0, timeOfDayMs = 0 }) => upgradeWaitEndsAtMs <= timeOfDayMs,
+    ),
+  };
+}
+
+export function describeUpgradeWait(
+  members: readonly MemberStatus[],
+  flags: SuggestedConnectionFlags,
+): readonly string[] {
+  const wait = upgradeWaitOf(members);
+  if (wait === null) return [];
+  const rises = `the cluster version rises to ${wait.toVersion}`;
+  return [
+    wait.isOver
+      ? `The wait after the upgrade is over, so ${rises} as soon as all members run this release and have caught up.`
+      : `The members can go back to the previous release until ${wait.endsAt}. Then ${rises}. ` +
+        `To raise it now, run ${raftkvCommandText(flags, "upgrade", "finish")}.`,
+  ];
+}
