@@ -14,7 +14,7 @@ import {
   type LongRunningService,
 } from "./cli/shared/result.ts";
 import { isHangupIgnored } from "./cli/shared/process/inherited.ts";
-import { lacksJit } from "./cli/shared/process/libc.ts";
+import { lacksJit } from "./base/process/libc.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isCorruptionError } from "./base/errors.ts";
 import { extendStartTimeout, notifyReady, takeSystemdNotifierFromEnv } from "./cli/shared/service-manager.ts";

@@ -87,6 +87,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "base/process/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",
   "base/process/descriptors.ts": "the limit of real files",
+  "base/process/libc.ts": "the C library",
   "base/process/cgroup.ts": "the limits of a real process",
   "base/process/free-space.ts": "the size of a real disk",
   "release/sbom.ts": "draws the serial number of a document",
@@ -164,6 +165,10 @@ function codeOf(text: string): string {
 
 function isEdge(path: string): boolean {
   return Object.keys(EDGES).some((edge) => path.startsWith(edge));
+}
+
+function isMachineModule(specifier: string): boolean {
+  return !specifier.startsWith(".") && !Object.hasOwn(TIMELESS_MODULES, specifier);
 }
 
 const modules = readModules();
@@ -288,9 +293,7 @@ test("what runs in virtual time reaches the machine only through its edges", () 
     return found === undefined ? [] : [`${path} uses ${found}`];
   });
   const imported = simulated.flatMap(({ path, imports }) =>
-    imports
-      .filter((name) => !name.startsWith(".") && !Object.hasOwn(TIMELESS_MODULES, name))
-      .map((name) => `${path} imports ${name}`),
+    imports.filter(isMachineModule).map((name) => `${path} imports ${name}`),
   );
   expect([...reached, ...imported]).toEqual([]);
 });
@@ -298,9 +301,11 @@ test("what runs in virtual time reaches the machine only through its edges", () 
 test("every edge is there, and reads time, chance or the machine", () => {
   const idle = Object.keys(EDGES).filter(
     (edge) =>
-      !modules.some(({ path, text }) => {
+      !modules.some(({ path, text, imports }) => {
+        if (!path.startsWith(edge)) return false;
         const code = codeOf(text);
-        return path.startsWith(edge) && (TIME_OR_CHANCE.test(code) || MACHINE.test(code));
+        const importsMachine = SIMULATED.test(path) && imports.some(isMachineModule);
+        return importsMachine || TIME_OR_CHANCE.test(code) || MACHINE.test(code);
       }),
   );
   expect(idle).toEqual([]);
@@ -321,6 +326,11 @@ test(`no folder but engine/raft has more than ${MAX_FILES} files`, () => {
     ([, all]) => all.length > MAX_FILES,
   );
   expect(crowded.map(([folder]) => folder)).toEqual(["engine/raft"]);
+});
+
+test("only one module opens the C library", () => {
+  const found = modules.filter(({ text }) => /\bdlopen\b/.test(codeOf(text))).map(({ path }) => path);
+  expect(found).toEqual(["base/process/libc.ts"]);
 });
 
 test("only main.ts ends the process", () => {

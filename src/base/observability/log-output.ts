@@ -4,9 +4,9 @@
  * Lines that cannot be written at once are queued in memory, and dropped if the queue is full. Setting O_NONBLOCK would
  * also affect the other processes that share the descriptor. Instead, poll(2) is called before each write.
  */
-import { dlopen } from "bun:ffi";
 import { fstatSync, writeSync } from "node:fs";
 import { errnoOf } from "../errors.ts";
+import { loadLibc } from "../process/libc.ts";
 
 const MAX_QUEUED_BYTES = 4 * 1024 * 1024;
 const WRITE_RETRY_DELAY_MS = 10;
@@ -104,14 +104,12 @@ export class LogOutput {
  */
 function createWritabilityCheck(descriptor: number): () => boolean {
   try {
-    if (fstatSync(descriptor).isFile()) return () => true;
-    // "libc.so.6" is glibc's file name, but musl's dynamic loader accepts it too.
-    const library = process.platform === "darwin" ? "libSystem.B.dylib" : "libc.so.6";
-    const { poll } = dlopen(library, { poll: { args: ["ptr", "u64", "i32"], returns: "i32" } }).symbols;
+    const libc = fstatSync(descriptor).isFile() ? null : loadLibc("poll");
+    if (libc === null) return () => true;
     // `request` is a little-endian `struct pollfd`.
     // `poll` also returns 1 for a descriptor in an error state. That is intended: the next write reports the error.
     const request = new Int32Array([descriptor, POLLOUT]);
-    return () => poll(request, 1, 0) > 0;
+    return () => libc.poll(request, 1, 0) > 0;
   } catch {
     return () => true;
   }

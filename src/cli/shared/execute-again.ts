@@ -6,7 +6,7 @@ import {
   environmentAsBytes,
   keepDescriptorsOnExec,
 } from "./process/inherited.ts";
-import { cStringArray, linuxLibc } from "./process/libc.ts";
+import { cStringArray, loadLibc } from "../../base/process/libc.ts";
 
 /** Re-executes this program with the environment variables in `settings`, unless all of them are already set. */
 export function reexecUnlessBunTuned(settings: BunTuningVariables): void {
@@ -20,7 +20,7 @@ export function reexecUnlessBunTuned(settings: BunTuningVariables): void {
 export function reexecKeepingInheritance(settings: BunTuningVariables): void {
   const missing = Object.entries(settings).filter(([name]) => !(name in process.env));
   if (missing.length === 0) return;
-  const libc = linuxLibc();
+  const libc = loadLibc("process");
   const args = argumentsAsBytes();
   if (libc === null || args === null) return reexecSelf(settings);
   const added = [...missing, [ADDED_VARIABLES, missing.map(([name]) => name).join()]];

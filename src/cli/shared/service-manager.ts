@@ -1,7 +1,7 @@
 /** Reports startup progress to systemd (Type=notify). It calls the C library, because Bun has no Unix datagram sockets. */
 import { RaftKvError } from "../../base/errors.ts";
 import { onBlockingWorkProgress } from "../../base/long-work.ts";
-import { lacksJit, linuxLibc } from "./process/libc.ts";
+import { lacksJit, loadLibc } from "../../base/process/libc.ts";
 import { UsageError } from "./result.ts";
 
 /** Sends one notification to systemd, and returns whether the send succeeded. */
@@ -84,7 +84,7 @@ export function unixDatagramSender(socket: string): SendSystemdNotification {
   return (text) => {
     if (path.length > MAX_SOCKET_PATH_BYTES)
       throw new RaftKvError("invalidArgument", "the path of the socket is too long");
-    const [libc, message] = [linuxLibc(), Buffer.from(text)];
+    const [libc, message] = [loadLibc("process"), Buffer.from(text)];
     if (libc === null) throw new RaftKvError("io", "the C library cannot be loaded");
     const descriptor = libc.socket(AF_UNIX, SOCK_DGRAM, 0);
     const sent = libc.sendto(descriptor, message, message.length, MSG_DONTWAIT, address, address.length);

@@ -4,7 +4,7 @@
  */
 import { constants as files, fstatSync, readdirSync, readFileSync, type Stats } from "node:fs";
 import { constants } from "node:os";
-import type { Libc } from "./libc.ts";
+import type { Libc } from "../../../base/process/libc.ts";
 
 const F_SETFD = 2;
 const FD_CLOEXEC = 1;

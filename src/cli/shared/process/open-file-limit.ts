@@ -2,7 +2,7 @@
  * Raises the soft limit on open files, and remembers the caller's. Bun would raise it before any of our code runs, and
  * forget the old value, so the build turns that off (release/keep-file-limit.ts).
  */
-import { linuxLibc, type Libc } from "./libc.ts";
+import { loadLibc, type Libc } from "../../../base/process/libc.ts";
 
 const RLIMIT_NOFILE = 7;
 /** The same ceiling as in Bun and Node.js. */
@@ -12,7 +12,7 @@ let callersSoftLimit: bigint | null = null;
 
 /** Raises the soft limit to the hard one. */
 export function raiseOpenFileLimit(): void {
-  const libc = linuxLibc();
+  const libc = loadLibc("process");
   if (libc === null) return;
   const [soft = 0n, hard = 0n] = readLimits(libc);
   const wanted = hard < MAX_SOFT_LIMIT ? hard : MAX_SOFT_LIMIT;

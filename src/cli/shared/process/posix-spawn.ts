@@ -5,7 +5,7 @@
 import { closeSync, openSync } from "node:fs";
 import { constants } from "node:os";
 import { IGNORED_SIGNALS, keepDescriptorsOnExec } from "./inherited.ts";
-import { cStringArray, type Libc } from "./libc.ts";
+import { cStringArray, type Libc } from "../../../base/process/libc.ts";
 import { useCallersOpenFileLimit } from "./open-file-limit.ts";
 
 /** A descriptor of this process, or /dev/null. */

@@ -9,7 +9,7 @@ import { describeError, errnoOf, RaftKvError } from "../../../base/errors.ts";
 import { INHERITED_UMASK } from "../../../base/process/umask.ts";
 import { UsageError } from "../result.ts";
 import { ADDED_VARIABLES, argumentsAsBytes, environmentAsBytes, INHERITED_DESCRIPTORS } from "./inherited.ts";
-import { linuxLibc } from "./libc.ts";
+import { loadLibc } from "../../../base/process/libc.ts";
 import { posixSpawn, type Child, type SpawnRequest } from "./posix-spawn.ts";
 
 type Word = string | Buffer;
@@ -90,7 +90,8 @@ export function exactTrailingArguments(words: readonly string[]): readonly Word[
   const damaged = words.find((word) => word.includes("\uFFFD"));
   if (damaged === undefined) return words;
   const exact = argumentsAsBytes()?.slice(-words.length);
-  if (exact !== undefined && (linuxLibc() !== null || exact.every((word) => isUtf8(word)))) return exact;
+  if (exact !== undefined && (loadLibc("process") !== null || exact.every((word) => isUtf8(word))))
+    return exact;
   throw new UsageError(`on this system, an argument must be UTF-8 text, not ${JSON.stringify(damaged)}`);
 }
 
@@ -122,7 +123,7 @@ function variableNameOf(entry: Buffer): string {
 function spawn(request: SpawnRequest): Child {
   using cleanup = new DisposableStack();
   cleanup.adopt(process.umask(INHERITED_UMASK), (own) => void process.umask(own));
-  const libc = linuxLibc();
+  const libc = loadLibc("process");
   return libc === null ? spawnWithBun(request) : posixSpawn(libc, request);
 }
 

@@ -1,9 +1,10 @@
 /** Writes whole blocks past the page cache, with O_DIRECT. "Direct writes" in ../README.md explains the design. */
-import { dlopen, ptr } from "bun:ffi";
+import { ptr } from "bun:ffi";
 import { constants, write } from "node:fs";
 import { open, statfs, type FileHandle } from "node:fs/promises";
 
 import { errnoOf } from "../../../base/errors.ts";
+import { loadLibc } from "../../../base/process/libc.ts";
 
 /** The file offset, the length and the memory address of a direct write are multiples of this size. */
 export const DIRECT_BLOCK_BYTES = 4096;
@@ -92,13 +93,7 @@ function addSpareBuffers(): void {
   const bytes = Buffer.allocUnsafeSlow(2 * HUGE_PAGE_BYTES);
   const start = HUGE_PAGE_BYTES - (Number(ptr(bytes)) % HUGE_PAGE_BYTES);
   const page = bytes.subarray(start, start + HUGE_PAGE_BYTES);
-  try {
-    // musl answers to this name too.
-    const libc = dlopen("libc.so.6", { madvise: { args: ["ptr", "usize", "i32"], returns: "i32" } });
-    libc.symbols.madvise(page, page.length, MADV_HUGEPAGE);
-    libc.close();
-  } catch {
-    // Small pages work too.
-  }
+  // Without this call, the pages are small, which works too.
+  loadLibc("hugePages")?.madvise(page, page.length, MADV_HUGEPAGE);
   spareBuffers.push(page.subarray(0, MAX_WRITE_BYTES), page.subarray(MAX_WRITE_BYTES));
 }

@@ -1,5 +1,4 @@
 /** The file system of the operating system. In storage, only this module, direct-writer.ts and os-page-cache.ts call it. */
-import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
 import {
   closeSync,
@@ -18,6 +17,7 @@ import { copyFile, link, mkdir, open, readdir, rename, rm, rmdir, type FileHandl
 import { AssertionError } from "../../../base/assert.ts";
 import { fileDescriptorBudget } from "../../../base/process/descriptors.ts";
 import { describeError, errnoOf, RaftKvError } from "../../../base/errors.ts";
+import { requireLibc } from "../../../base/process/libc.ts";
 import { restrictUmask } from "../../../base/process/umask.ts";
 import { DIRECT_BLOCK_BYTES, DirectWriter } from "./direct-writer.ts";
 import {
@@ -64,10 +64,7 @@ const READ_FLAGS = constants.O_RDONLY | constants.O_NONBLOCK;
 const WRITE_FLAGS = constants.O_RDWR | constants.O_CREAT;
 
 /** The C library of macOS; null on other systems. See flushDriveCache. */
-const MACOS_LIBC =
-  process.platform === "darwin"
-    ? dlopen("libSystem.B.dylib", { fcntl: { args: ["i32", "i32"], returns: "i32" } })
-    : null;
+const MACOS_LIBC = process.platform === "darwin" ? requireLibc("driveCache") : null;
 const F_FULLFSYNC = 51;
 
 let zeroBuffer = Buffer.alloc(0);
@@ -471,7 +468,7 @@ async function syncPath(path: string, what: string): Promise<void> {
  * Bun does not use F_FULLFSYNC by itself. This call blocks the event loop.
  */
 function flushDriveCache(handle: FileHandle, path: string): void {
-  if (MACOS_LIBC?.symbols.fcntl(handle.fd, F_FULLFSYNC) !== -1) return;
+  if (MACOS_LIBC?.fcntl(handle.fd, F_FULLFSYNC) !== -1) return;
   throw new RaftKvError(
     "io",
     `cannot sync ${path}: F_FULLFSYNC failed, or the file system does not support it`,

@@ -1,7 +1,8 @@
 /** Linux's page cache, for reads that must not wait for the disk. Bun does not offer these system calls. */
-import { dlopen, ptr, read as memory, type Pointer } from "bun:ffi";
+import { ptr, read as memory, type Pointer } from "bun:ffi";
 import { closeSync, constants, openSync, read } from "node:fs";
 
+import { loadLibc } from "../../../base/process/libc.ts";
 import type { PageCache } from "./file-system.ts";
 import type { ReopenableFile } from "./reopened-file.ts";
 
@@ -19,7 +20,7 @@ interface SystemCalls {
   adviseWillNeed(fd: number, offset: number, length: number): void;
 }
 
-/** Undefined until the first use; null if the system lacks them. */
+/** Undefined until the first use; null if the system lacks them, and all reads block. */
 let systemCalls: SystemCalls | null | undefined;
 let discardBuffer: Buffer | undefined;
 
@@ -83,33 +84,21 @@ function readAndDiscard(fd: number, offset: number, maxBytes: number): Promise<n
 }
 
 function loadSystemCalls(): SystemCalls | null {
-  if (process.platform !== "linux") return null;
-  try {
-    // musl answers to this name too.
-    const { symbols } = dlopen("libc.so.6", {
-      // A result has less than 2 GiB, and a 64-bit one would be allocated as a bigint.
-      preadv2: { args: ["i32", "ptr", "i32", "i64", "i32"], returns: "i32" },
-      posix_fadvise: { args: ["i32", "i64", "i64", "i32"], returns: "i32" },
-      __errno_location: { args: [], returns: "ptr" },
-    });
-    const errno = symbols["__errno_location"]() as Pointer;
-    /** A `struct iovec`: the address and the length, as little-endian 64-bit numbers. */
-    const vector = new Uint32Array(new ArrayBuffer(16));
-    const vectorAddress = ptr(vector);
-    return {
-      readCached(fd, target, at, length, offset) {
-        const address = Number(ptr(target)) + at;
-        vector[0] = address >>> 0;
-        vector[1] = Math.floor(address / 2 ** 32);
-        vector[2] = length;
-        const count = symbols.preadv2(fd, vectorAddress, 1, offset, RWF_NOWAIT);
-        return count >= 0 ? count : -memory.i32(errno, 0);
-      },
-      adviseWillNeed: (fd, offset, length) =>
-        void symbols.posix_fadvise(fd, offset, length, POSIX_FADV_WILLNEED),
-    };
-  } catch {
-    // musl before 1.2.5 has no preadv2. All reads then block.
-    return null;
-  }
+  const libc = loadLibc("pageCache");
+  if (libc === null) return null;
+  const errno = libc["__errno_location"]() as Pointer;
+  /** A `struct iovec`: the address and the length, as little-endian 64-bit numbers. */
+  const vector = new Uint32Array(new ArrayBuffer(16));
+  const vectorAddress = ptr(vector);
+  return {
+    readCached(fd, target, at, length, offset) {
+      const address = Number(ptr(target)) + at;
+      vector[0] = address >>> 0;
+      vector[1] = Math.floor(address / 2 ** 32);
+      vector[2] = length;
+      const count = libc.preadv2(fd, vectorAddress, 1, offset, RWF_NOWAIT);
+      return count >= 0 ? count : -memory.i32(errno, 0);
+    },
+    adviseWillNeed: (fd, offset, length) => void libc.posix_fadvise(fd, offset, length, POSIX_FADV_WILLNEED),
+  };
 }

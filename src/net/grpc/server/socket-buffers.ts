@@ -2,12 +2,11 @@
  * Limits what Linux holds for a connection. It would let each buffer of a socket grow to several megabytes, and cgroup v2
  * counts them against the memory limit. With these limits, the bytes wait at the client, or where the budget counts them.
  */
-import { dlopen } from "bun:ffi";
+import { loadLibc } from "../../../base/process/libc.ts";
 import { DEFAULT_BUDGET_BYTES, type MemoryBudget } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 type SocketOption = readonly [level: number, name: number];
-type SetOption = (descriptor: number, option: SocketOption, value: number) => boolean;
 type KernelSocket = Pick<ByteStream, "descriptor">;
 
 /** Limits the bytes that wait to be sent. Those on their way do not count, so a distant client is not slowed down. */
@@ -27,8 +26,6 @@ const MAX_TCP_WINDOW_BYTES = 2 ** 30;
 export const SMALL_RECEIVE_BUFFER_BYTES = 32 * 1024;
 /** Linux's default. About half of a buffer is for its bookkeeping. */
 export const USUAL_RECEIVE_BUFFER_BYTES = 128 * 1024;
-
-let setOption: SetOption | null = null;
 
 export function hasFixedReceiveBuffers(budget: MemoryBudget): boolean {
   return budget.maxBytes < DEFAULT_BUDGET_BYTES;
@@ -80,23 +77,12 @@ export function growReceiveBufferTo(socket: ByteStream, bytes: number): void {
   set(socket, SO_RCVLOWAT, 1);
 }
 
-/** Returns whether the option was set. */
+/**
+ * Returns whether the option was set. A socket works without it. The call fails if the socket is closed, or is a Unix
+ * socket, whose buffers do not grow.
+ */
 function set({ descriptor }: KernelSocket, option: SocketOption, value: number): boolean {
-  if (descriptor === undefined || process.platform !== "linux") return false;
-  setOption ??= loadSetOption();
-  return setOption(descriptor, option, value);
-}
-
-function loadSetOption(): SetOption {
-  try {
-    // musl answers to this name too.
-    const { setsockopt } = dlopen("libc.so.6", {
-      setsockopt: { args: ["i32", "i32", "i32", "ptr", "u32"], returns: "i32" },
-    }).symbols;
-    // A socket works without the option. The call fails if the socket is closed, or is a Unix socket, whose buffers do not grow.
-    return (descriptor, option, value) => setsockopt(descriptor, ...option, Int32Array.of(value), 4) === 0;
-  } catch {
-    // The JIT build cannot call C without executable memory. Only the aot build promises to stay within its limit.
-    return () => false;
-  }
+  if (descriptor === undefined) return false;
+  // The JIT build cannot call C without executable memory. Only the aot build promises to stay within its limit.
+  return loadLibc("socketOptions")?.setsockopt(descriptor, ...option, Int32Array.of(value), 4) === 0;
 }

@@ -142,11 +142,8 @@ test("P1: on macOS every sync flushes the cache of the drive, and fails if that 
     define: { "process.platform": '"darwin"' },
   });
   const source = (await outputs[0]?.text()) ?? "";
-  const fake = `export const symbols = {}; const $1 = () => ({ symbols });`;
-  await Bun.write(
-    `${directory}/macos.js`,
-    source.replace(/import \{ (?:dlopen as )?(\w+) \} from "bun:ffi";/, fake),
-  );
+  const fake = `export const symbols = {}; const dlopen = () => ({ symbols });`;
+  await Bun.write(`${directory}/macos.js`, source.replace(/import \{ dlopen\b.*\} from "bun:ffi";/, fake));
   const macos = await import(`${directory}/macos.js`);
   const macosFs: OsFileSystem = new macos.OsFileSystem();
   const path = `${directory}/flushed`;

@@ -1,6 +1,6 @@
 /** On Linux, makes this process the parent of each descendant whose own parent exits. The descendant then stays known. */
 import { existsSync, readFileSync } from "node:fs";
-import { linuxLibc } from "../../../shared/process/libc.ts";
+import { loadLibc } from "../../../../base/process/libc.ts";
 
 const PR_SET_CHILD_SUBREAPER = 36;
 const WNOHANG = 1;
@@ -11,7 +11,7 @@ export type ListOrphans = (spawned: readonly number[]) => readonly number[];
 /** Begins to adopt orphans. Without Linux or calls to C, there will be none. */
 export function adoptOrphans(): ListOrphans {
   const path = `/proc/self/task/${process.pid}/children`;
-  const libc = linuxLibc();
+  const libc = loadLibc("process");
   if (libc === null || !existsSync(path)) return () => [];
   const { prctl, waitpid } = libc;
   const listChildren = (): readonly number[] => readFileSync(path, "latin1").match(/\d+/g)?.map(Number) ?? [];

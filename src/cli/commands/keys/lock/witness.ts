@@ -2,7 +2,7 @@
 import { readSync, writeSync } from "node:fs";
 import { selfCommand } from "../../../../base/process/self-command.ts";
 import { defineCommand } from "../../../shared/command.ts";
-import { linuxLibc } from "../../../shared/process/libc.ts";
+import { loadLibc } from "../../../../base/process/libc.ts";
 import { setProcessName } from "../../../shared/process/process-name.ts";
 import { silentResult } from "../../../shared/result.ts";
 
@@ -19,7 +19,7 @@ export const lockWitnessCommand = defineCommand({
     // Under this name, "killall raftkv" does not look like a signal to the group.
     setProcessName(COMMAND_NAME);
     // SIGQUIT must leave no core file.
-    linuxLibc()?.prctl(PR_SET_DUMPABLE, 0, 0, 0, 0);
+    loadLibc("process")?.prctl(PR_SET_DUMPABLE, 0, 0, 0, 0);
     const byte = Buffer.alloc(1);
     while (readSync(0, byte) === 1) writeSync(1, byte);
     return silentResult(0);
