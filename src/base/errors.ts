@@ -39,11 +39,28 @@ export class RaftKvError extends Error {
   override readonly name = "RaftKvError";
 
   readonly code: ErrorCode;
+  /** The message without the advice, for a caller that repairs the fault itself or has better advice. */
+  readonly problem: string;
+  /** What the user should do, or null. The message ends with it. */
+  readonly advice: string | null;
 
-  constructor(code: ErrorCode, message: string, options?: { readonly cause?: unknown }) {
-    super(message, options);
+  constructor(
+    code: ErrorCode,
+    problem: string,
+    options?: { readonly cause?: unknown; readonly advice?: string | null },
+  ) {
+    const advice = options?.advice ?? null;
+    super(joinSentences(problem, advice), options);
     this.code = code;
+    this.problem = problem;
+    this.advice = advice;
   }
+}
+
+/** Returns `first`, followed by `second` as a sentence of its own. */
+export function joinSentences(first: string, second: string | null): string {
+  if (second === null) return first;
+  return first.endsWith(".") ? `${first} ${second}` : `${first}. ${second}`;
 }
 
 export function isCorruptionError(error: unknown): error is RaftKvError {

@@ -27,7 +27,7 @@ import { refuseClientsUntilVersionIsRaised } from "./membership/old-cluster.ts";
 import { refuseClientsUntilClusterIsStandby } from "./membership/awaited-standby.ts";
 import { refuseClientsUntilRootExists, refuseClientsWhileAuthDisabled } from "./membership/root-user.ts";
 import type { Members } from "../api/members.ts";
-import { appendOperatorAdvice } from "./lifecycle/next-step.ts";
+import { findNextStep, withNextStep } from "./lifecycle/next-step.ts";
 import {
   type AssembledMember,
   startServices,
@@ -195,10 +195,8 @@ async function recordFailureAndRethrow(
 ): Promise<never> {
   recorder.recordStop(error);
   await recorder.close();
-  // Append the advice to the error's message instead of wrapping the error, because callers test its class.
-  if (error instanceof RaftKvError)
-    error.message = await appendOperatorAdvice(server, error, node.status().configuration);
-  throw error;
+  if (!(error instanceof RaftKvError)) throw error;
+  throw withNextStep(error, await findNextStep(server, error, node.status().configuration));
 }
 
 /**

@@ -1,6 +1,5 @@
 import { isCorruptionError, RaftKvError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../base/clock.ts";
-import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot/snapshot-stream.ts";
 
 /** A snapshot that is not read for this long is closed. Clients fetch its chunks without long pauses. */
@@ -53,7 +52,7 @@ export class OpenSnapshotCache {
       if (this.#snapshotsInLruOrder.get(name)?.source === open.source) this.#closeAndRemove(name);
       if (!isCorruptionError(error)) throw error;
       const advice = 'The member tries to repair the file: try again, or see "raftkv check"';
-      throw new RaftKvError("corruption", `${withoutAdvice(error.message)}. ${advice}`);
+      throw new RaftKvError("corruption", error.problem, { advice });
     });
   }
 

@@ -9,7 +9,7 @@ import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, Term } from "../../engine/raft/entry.ts";
-import { unusableFileError, withoutAdvice } from "../../engine/storage/refusal.ts";
+import { unusableFileError } from "../../engine/storage/refusal.ts";
 import type { SnapshotHeader } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
 import type { ReadableObjectStore } from "./archive-objects.ts";
@@ -119,7 +119,7 @@ export class ArchiveReplay implements AsyncDisposable {
       return new ArchiveReplay(readContext, base, content, shared, files.move());
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
-      damaged.set(base.name, withoutAdvice(error.message));
+      damaged.set(base.name, error.problem);
       return null;
     }
   }

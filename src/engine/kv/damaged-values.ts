@@ -47,9 +47,9 @@ export class DamagedValueError extends RaftKvError {
   mayApplyLogWithoutRepair = false;
   readonly #repairStateListeners = new Set<() => void>();
 
-  /** `why` is the error message, which names the damaged file. */
-  constructor(id: VersionId, value: ValueIdentity, why: string, search: IntactCopySearchState) {
-    super("corruption", why);
+  /** `found` is the error of the failed read, which names the damaged file. */
+  constructor(id: VersionId, value: ValueIdentity, found: RaftKvError, search: IntactCopySearchState) {
+    super("corruption", found.problem, { advice: found.advice });
     this.versionId = id;
     this.identity = value;
     this.intactCopySearchState = search;
@@ -119,9 +119,9 @@ export class DamagedValues {
     this.onDamageFound?.();
   }
 
-  recordDamage(id: VersionId, value: ValueIdentity, why: string): DamagedValueError {
-    if (this.onDamageFound === null) return new DamagedValueError(id, value, why, "abandoned");
-    const damaged = new DamagedValueError(id, value, why, "sought");
+  recordDamage(id: VersionId, value: ValueIdentity, found: RaftKvError): DamagedValueError {
+    if (this.onDamageFound === null) return new DamagedValueError(id, value, found, "abandoned");
+    const damaged = new DamagedValueError(id, value, found, "sought");
     this.unrepaired.set(id, damaged);
     this.onDamageFound();
     return damaged;

@@ -2,7 +2,7 @@
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 
 /**
- * The advice that is appended to corruption errors. It asks for an up-to-date copy of the member's files, because an
+ * The advice of corruption errors. It asks for an up-to-date copy of the member's files, because an
  * older copy may lack acknowledged entries or the latest vote.
  */
 export const RESTORE_COPY_ADVICE = "Restore a copy that is up to date, or a backup.";
@@ -11,17 +11,12 @@ export const LOST_LOG_TAIL_ADVICE =
   "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
   "start once with --force-new-cluster";
 
-/** Strips the advice for operators from an error message. The advice is not needed if the member repairs the damage itself. */
-export function withoutAdvice(message: string): string {
-  return message.replace(`. ${RESTORE_COPY_ADVICE}`, "").replace(`. ${LOST_LOG_TAIL_ADVICE}`, "");
-}
-
 /** An error that carries the path of the file at fault. */
 export class FileError extends RaftKvError {
   readonly path: string;
 
-  constructor(code: ErrorCode, path: string, message: string) {
-    super(code, message);
+  constructor(code: ErrorCode, path: string, problem: string, advice: string | null = null) {
+    super(code, problem, { advice });
     this.path = path;
   }
 }
@@ -34,15 +29,15 @@ export function filePathFromError(error: RaftKvError): string | null {
 /** Returns the error for a damaged file. `offset` is in bytes; null if the damage is not at one place. */
 export function corruptFileError(path: string, offset: number | null, what: string): RaftKvError {
   const place = offset === null ? path : `${path}: byte ${offset}`;
-  return new FileError("corruption", path, `${place}: ${what}. ${RESTORE_COPY_ADVICE}`);
+  return new FileError("corruption", path, `${place}: ${what}`, RESTORE_COPY_ADVICE);
 }
 
 /** Returns the error for an undamaged file that belongs to another server or cluster, or has another format. */
-export function unusableFileError(path: string, what: string): RaftKvError {
-  return new FileError("failedPrecondition", path, `${path}: ${what}`);
+export function unusableFileError(path: string, what: string, advice: string | null = null): RaftKvError {
+  return new FileError("failedPrecondition", path, `${path}: ${what}`, advice);
 }
 
-/** A member of an existing cluster has no files. server/lifecycle/next-step.ts appends advice for the operator to the message. */
+/** A member of an existing cluster has no files. server/lifecycle/next-step.ts has the advice for the operator. */
 export class NoDataFilesError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
@@ -51,7 +46,7 @@ export class NoDataFilesError extends RaftKvError {
 
 /**
  * This member is no longer part of the cluster, because another member was started with --force-new-cluster.
- * server/lifecycle/next-step.ts appends advice for the operator to the message.
+ * server/lifecycle/next-step.ts has the advice for the operator.
  */
 export class LeftOutOfForcedClusterError extends RaftKvError {
   constructor(message: string) {

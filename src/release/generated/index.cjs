@@ -385,10 +385,20 @@ function writeByteString(value, target, at) {
 class RaftKvError extends Error {
   name = "RaftKvError";
   code;
-  constructor(code, message, options) {
-    super(message, options);
+  problem;
+  advice;
+  constructor(code, problem, options) {
+    const advice = options?.advice ?? null;
+    super(joinSentences(problem, advice), options);
     this.code = code;
+    this.problem = problem;
+    this.advice = advice;
   }
+}
+function joinSentences(first, second) {
+  if (second === null)
+    return first;
+  return first.endsWith(".") ? `${first} ${second}` : `${first}. ${second}`;
 }
 function describeError(error) {
   return (error instanceof Error ? error.message : String(error)).split(`

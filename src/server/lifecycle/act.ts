@@ -322,10 +322,11 @@ export class StartupStepRunner {
     try {
       await act();
     } catch (cause) {
-      const why = raftKvErrorOrRethrow(cause).message;
+      const { problem, advice } = raftKvErrorOrRethrow(cause);
       const error = new RaftKvError(
         "unavailable",
-        `the order ${order} has failed, and is tried again: ${why}`,
+        `the order ${order} has failed, and is tried again: ${problem}`,
+        { advice },
       );
       this.#failedRecoveryOrder = { text: order, error, atMs: this.#options.system.clock.nowMs() };
       throw error;

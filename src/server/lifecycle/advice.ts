@@ -2,6 +2,7 @@
  * Turns a startup decision into messages for the operator: why the member waits, which command ends the wait, and which
  * data that command loses.
  */
+import type { RaftKvError } from "../../base/errors.ts";
 import { requireDefined, unreachable } from "../../base/assert.ts";
 import { manualRestoreInstructions } from "../../health/advice.ts";
 import {
@@ -10,7 +11,6 @@ import {
   adviceOnBestRecoverySource,
 } from "../../health/archive-choice.ts";
 import { kubectlCommandText, quotedCommand, offlineBackupCommand } from "../../health/command-text.ts";
-import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { groupPeersByCluster } from "./model/clusters.ts";
 import {
   type StartupFacts,
@@ -59,7 +59,7 @@ export function waitingText(
   { waitReason, advice }: WaitStep,
   facts: StartupFacts,
   directory: string,
-  failure: Error | null,
+  failure: RaftKvError | null,
 ): string {
   const { local, rememberedFacts } = facts;
   const { platformState, peers, desiredMembers, memberLookupFailure } = facts.survey ?? EMPTY_SURVEY;
@@ -131,7 +131,7 @@ export function waitingText(
       const why =
         failure === null
           ? `they are ${own?.condition === "intact" ? "damaged" : own?.condition}`
-          : withoutAdvice(failure.message);
+          : failure.problem;
       const retry = "To try a repair again, restart this member without an order";
       return `cluster ${own?.clusterId} has no leader. ${remedy} (The files of this member cannot run: ${why}. ${retry}.)`;
     }

@@ -3,12 +3,11 @@
  * keeps calling `decide`.
  */
 import { assert } from "../../base/assert.ts";
-import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
+import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError, joinSentences } from "../../base/errors.ts";
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { pause } from "../../base/clock.ts";
 import { ReplacedDirectoryError } from "../../engine/storage/fs/pinned-file-system.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
-import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { type MemberFiles, openMemberFiles } from "../files.ts";
 import type { ServerOptionsWithoutId, MemberComponents } from "../options.ts";
 import { seedDnsCacheFromSavedIps } from "../peer-hint.ts";
@@ -32,7 +31,7 @@ import {
 } from "./model/intent.ts";
 import { STATE_REPORTED_IF_FILES_UNKNOWN, stateToReportWhileWaiting } from "./model/own-peer-state.ts";
 import type { StepWithSideEffects, ServeStep, WaitStep } from "./model/step.ts";
-import { appendOperatorAdvice } from "./next-step.ts";
+import { findNextStep, withNextStep } from "./next-step.ts";
 import { applySavedRevocations } from "../revoked-certificates.ts";
 import { RepeatSuppressingLog } from "./repeating-log.ts";
 import { LifecycleLoopWhileServing } from "./serving-loop.ts";
@@ -306,15 +305,13 @@ class MemberLifecycleLoop {
       intent.kind === "manual" || decision?.step.kind === "serve" || decision?.step.kind === "refuse";
     const mayRetry =
       intent.kind === "automatic" || (await this.#decideWhetherToRetryStart(intent, error, decision));
-    const advised = isAboutFiles
-      ? await appendOperatorAdvice(this.#member.getOrCreateComponents(), error)
-      : error.message;
-    if (!mayRetry) throw Object.assign(error, { message: advised });
+    const nextStep = isAboutFiles ? await findNextStep(this.#member.getOrCreateComponents(), error) : null;
+    if (!mayRetry) throw withNextStep(error, nextStep);
     const local = await this.#readLocalState().catch(nullIfRaftKvError);
     const why =
       error instanceof ReplacedDirectoryError
         ? "the data directory was replaced, for example by a mount, and will be read again"
-        : withoutAdvice(advised);
+        : joinSentences(error.problem, nextStep);
     await this.#startAnsweringPeerSurveys(
       decision && local
         ? stateToReportWhileWaiting({ ...decision.facts, local }, null)

@@ -3,7 +3,7 @@
  * the other members are first asked for their status.
  */
 import { resolve } from "node:path";
-import { isCorruptionError, nullIfRaftKvError } from "../../base/errors.ts";
+import { isCorruptionError, joinSentences, nullIfRaftKvError, RaftKvError } from "../../base/errors.ts";
 import {
   discardFilesAdvice,
   lostQuorumAdvice,
@@ -92,21 +92,27 @@ export function noFilesAdvice(situation: AdviceContext | null, id: MemberId): st
 }
 
 /**
- * Resolves to the message of a startup error, followed by advice for the operator. `known` lists further members to ask
- * for their status.
+ * Resolves to what the operator should do about an error that keeps the member from serving, or null. `known` lists
+ * further members to ask for their status.
  */
-export async function appendOperatorAdvice(
+export function findNextStep(
   server: MemberComponents,
-  error: Error,
+  error: RaftKvError,
   known: Configuration = [],
-): Promise<string> {
-  const step = await operatorAdviceFor(server, error, known).catch(nullIfRaftKvError);
-  return step === null ? error.message : `${error.message.replace(/\.$/, "")}. ${step}`;
+): Promise<string | null> {
+  return operatorAdviceFor(server, error, known).catch(nullIfRaftKvError);
+}
+
+/** Returns the error with which the member exits: like `error`, but its advice ends with `step`. */
+export function withNextStep(error: RaftKvError, step: string | null): RaftKvError {
+  if (step === null) return error;
+  const advice = error.advice === null ? step : joinSentences(error.advice, step);
+  return new RaftKvError(error.code, error.problem, { advice, cause: error });
 }
 
 async function operatorAdviceFor(
   server: MemberComponents,
-  error: unknown,
+  error: RaftKvError,
   known: Configuration,
 ): Promise<string | null> {
   const { id, intent, stateDirectory, stop } = server.options;

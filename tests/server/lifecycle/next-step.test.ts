@@ -1,7 +1,9 @@
 import { expect, test } from "bun:test";
+import { RaftKvError } from "../../../src/base/errors.ts";
 import { DivergedHistoryError } from "../../../src/engine/storage/recovery/corrupt-mark.ts";
 import {
-  appendOperatorAdvice,
+  findNextStep,
+  withNextStep,
   noFilesAdvice,
   surveyRunningCluster,
 } from "../../../src/server/lifecycle/next-step.ts";
@@ -21,9 +23,9 @@ test.each([
   const { fs, memberComponents } = peers.server;
   await fs.makeDirectory("/state");
   for (const id of ids) await fs.writeFile(`/state/server_${id}.json`, new Uint8Array());
-  expect(
-    await peers.outcomeOf(appendOperatorAdvice(memberComponents, new DivergedHistoryError(0)), 5000),
-  ).toMatch(advice);
+  expect(await peers.outcomeOf(findNextStep(memberComponents, new DivergedHistoryError(0)), 5000)).toMatch(
+    advice,
+  );
 });
 
 test.each<[string, StartupIntent, boolean]>([
@@ -32,10 +34,20 @@ test.each<[string, StartupIntent, boolean]>([
   ["neither", EXISTING_FILES_ONLY_INTENT, false],
 ])("whether a member with another history and %s is told to start again", async (_, intent, startsAgain) => {
   const peers = new ScriptedPeers({ config: defaultConfig(), intent });
-  const advise = (error: Error) =>
-    peers.outcomeOf(appendOperatorAdvice(peers.server.memberComponents, error), 5000);
-  expect((await advise(new DivergedHistoryError(0))).includes("Start it again")).toBe(startsAgain);
-  expect(await advise(new Error("the port is in use"))).toBe("the port is in use");
+  const advise = (error: RaftKvError) =>
+    peers.outcomeOf(findNextStep(peers.server.memberComponents, error), 5000);
+  expect((await advise(new DivergedHistoryError(0)))?.includes("Start it again")).toBe(startsAgain);
+  expect(await advise(new RaftKvError("io", "the port is in use"))).toBeNull();
+});
+
+test("the next step follows the error's own advice, and the first error stays as it is", () => {
+  const error = new RaftKvError("corruption", "a file is damaged", { advice: "Restore it." });
+  expect(withNextStep(error, "Or salvage it")).toMatchObject({
+    code: "corruption",
+    problem: "a file is damaged",
+    message: "a file is damaged. Restore it. Or salvage it",
+  });
+  expect(error.message).toBe("a file is damaged. Restore it.");
 });
 
 test("a member without files is told how to rejoin the cluster that lists it", async () => {

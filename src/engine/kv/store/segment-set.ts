@@ -177,7 +177,7 @@ export class SegmentSet {
   /** Accepts another member's copy of a damaged value if it is intact, and schedules the segment for rewriting. */
   repairValue(damaged: DamagedValueError, bytes: Uint8Array): void {
     if (this.damagedValues.acceptIntactCopy(damaged, bytes))
-      this.#segmentOf(damaged.versionId).markDamaged(damaged.message);
+      this.#segmentOf(damaged.versionId).markDamaged(damaged.problem);
   }
 
   get hasDamagedSegment(): boolean {
@@ -214,7 +214,7 @@ export class SegmentSet {
       VALUE_CHECKSUM_COLUMN,
       (lost === null ? checksum : lost.identity.valueChecksum) | 0,
     );
-    if (lost !== null) this.damagedValues.recordDamage(id, this.#reader.valueIdentity(id), lost.message);
+    if (lost !== null) this.damagedValues.recordDamage(id, this.#reader.valueIdentity(id), lost);
     this.#appendRecord(segment, handle, id, offset);
   }
 

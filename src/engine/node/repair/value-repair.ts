@@ -15,7 +15,6 @@ import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import { hasMajority } from "../../raft/quorum.ts";
-import { withoutAdvice } from "../../storage/refusal.ts";
 import { pause, type Timer } from "../../../base/clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { FetchValuesRequest, FetchValuesReply } from "../peer-message.ts";
@@ -94,7 +93,7 @@ export class ValueRepair {
     this.#segments.damagedValues.onDamageFound = wake;
     this.#segments.onRepaired = ({ part, why }, count) => {
       this.#onSegmentRepaired();
-      onEvent({ kind: "repaired", what: part === "keys" ? "keys" : "value", why: withoutAdvice(why), count });
+      onEvent({ kind: "repaired", what: part === "keys" ? "keys" : "value", why, count });
     };
   }
 
@@ -255,7 +254,7 @@ export class ValueRepair {
       if (isLost)
         attempts.nextAttemptAtMs =
           nowMs + (machine.damagedValueBlockingApply === damaged ? FETCH_RETRY_MS : LOST_VALUE_RETRY_MS);
-      onEvent({ kind: "valueMissing", what: damaged.clientMessage, why: withoutAdvice(damaged.message) });
+      onEvent({ kind: "valueMissing", what: damaged.clientMessage, why: damaged.problem });
       damaged.notifyWaiters();
       // Garbage collection skipped the segment while the value's search state was "unreadable". The state has just
       // changed, so make the collector reconsider the segment.
@@ -271,7 +270,7 @@ export class ValueRepair {
     if (isLost && ahead.length === 0 && this.#lastValueLoggedAsBlockingApply !== damaged) {
       this.#lastValueLoggedAsBlockingApply = damaged;
       const what = `entry ${machine.appliedIndex + 1} and all later writes wait for ${damaged.valueDescription}. ${LOST_VALUE_RECOVERY_HINT}`;
-      onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
+      onEvent({ kind: "valueMissing", what, why: damaged.problem });
     }
     if (ahead.length === 0) return;
     // The peers in `ahead` are past the blocked entry, so a member that is rebuilt from their state need not apply it.

@@ -8,7 +8,6 @@ import { isLessUpToDate, LOG_ORIGIN, type LogPosition } from "../../raft/snapsho
 import { recoverableFileSets } from "../copies/recovery-candidate.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
-import { withoutAdvice } from "../refusal.ts";
 import { logFileName, snapshotIndexOf, snapshotNamesNewestFirst } from "../server-files.ts";
 import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
@@ -68,7 +67,7 @@ async function describeUnloadableSnapshot(
   state: StateFileContent,
 ): Promise<string> {
   const outcome = await verifiedSnapshotPosition(fs, directory, state).catch(raftKvErrorOrRethrow);
-  const cause = outcome instanceof RaftKvError ? ` (${withoutAdvice(outcome.message)})` : "";
+  const cause = outcome instanceof RaftKvError ? ` (${outcome.problem})` : "";
   return `${directory}/${state.snapshot}: it cannot be loaded${cause}`;
 }
 

@@ -19,7 +19,6 @@ import {
   FileError,
   filePathFromError,
   missingFileError,
-  withoutAdvice,
   LOST_LOG_TAIL_ADVICE,
 } from "../refusal.ts";
 import { logFileName, type ServerPaths } from "../server-files.ts";
@@ -55,7 +54,7 @@ interface LastLogFile {
 }
 
 export function lostLogTailError({ path, description }: LostLogTail): RaftKvError {
-  return new FileError("corruption", path, `${description}. ${LOST_LOG_TAIL_ADVICE}`);
+  return new FileError("corruption", path, description, LOST_LOG_TAIL_ADVICE);
 }
 
 /** Selects the entries to keep in memory while the log is read. The other entries are still verified. */
@@ -107,7 +106,7 @@ export async function recoverLog(
     synced?.coversAllAckedEntries === true && !isLessUpToDate(synced, log.lastPosition) ? synced : null;
   const lostEnd: LostLogTail = {
     path: filePathFromError(error) ?? path,
-    description: `${withoutAdvice(error.message)}${lack}`,
+    description: `${error.problem}${lack}`,
     lastAcknowledged: acknowledged && { index: acknowledged.index, term: acknowledged.term },
     canStartAfterTruncating: Boolean(tail?.content) && log.lastPosition.index >= snapshot.index,
   };

@@ -155,13 +155,15 @@ export async function requireServerFilesExist(
     if (names !== null) return;
     throw unusableFileError(
       files.directory,
-      `the directory is missing, but the state file exists. ${RESTORE_COPY_ADVICE}`,
+      "the directory is missing, but the state file exists",
+      RESTORE_COPY_ADVICE,
     );
   }
   if (names?.some(isServerDataFile) === true) {
     throw unusableFileError(
       files.stateFile,
-      `the state file is missing, but the server has other data files. ${RESTORE_COPY_ADVICE}`,
+      "the state file is missing, but the server has other data files",
+      RESTORE_COPY_ADVICE,
     );
   }
   throw new NoDataFilesError(`${files.stateFile}: server ${serverId} has no files here`);

@@ -18,7 +18,6 @@ import { findCompleteFileSet, type RecoverableFileSet } from "../copies/recovery
 import { findRecoverableFileSetInCopy, detectCopiedFiles } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { hasDamagedStateFile } from "../rebuild/damage.ts";
-import { withoutAdvice } from "../refusal.ts";
 import { snapshotIndexOf, STATE_COPY_FILE, type ServerPaths } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { readCopyOfStateFile } from "../state-file.ts";
@@ -76,7 +75,7 @@ export async function readSurvivingFiles(
     (await readNewestReadableFiles(fs, files));
   if (other === null) throw found;
   const leftOvers = { names: other.leftOvers.names, areSafeToDelete: other.leftOvers.names.length === 0 };
-  const why = withoutAdvice(found.message);
+  const why = found.problem;
   return load({ ...other, leftOvers }, why).catch(async (error: unknown) => {
     // Like the state file, its copy may list a segment that is missing. Fall back to the newest readable files.
     const latest = isCorruptionError(error) ? await readNewestReadableFiles(fs, files) : null;

@@ -107,7 +107,7 @@ export async function loadCheckpoint(
       const valuesPath = `${directory}/${segmentFileName(number, "values")}`;
       const mark = (error: unknown): void => {
         if (!repairsValues || !isDamagedOrUnreadable(error)) throw error;
-        segment.markDamaged(error.message);
+        segment.markDamaged(error.problem);
       };
       const values = await openFileFromOffset(fs, valuesPath, info.values.size, true).catch(
         async (error: unknown) => {

@@ -125,7 +125,7 @@ export class ValueFiles {
     if (!isDamagedOrUnreadable(error)) return false;
     for (const [segment, { fileNumber }] of this.#segmentFiles) {
       const part = SEGMENT_PARTS.find((each) => this.pathOf(fileNumber, each) === path);
-      if (part !== undefined) segment.markDamaged(error.message, part);
+      if (part !== undefined) segment.markDamaged(error.problem, part);
     }
     return true;
   }

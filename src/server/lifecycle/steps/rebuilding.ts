@@ -35,7 +35,7 @@ import {
   readRecoverableState,
   type RecoverableState,
 } from "../../../engine/storage/rebuild/recoverable-state.ts";
-import { filePathFromError, withoutAdvice } from "../../../engine/storage/refusal.ts";
+import { filePathFromError } from "../../../engine/storage/refusal.ts";
 import { listServerIdsOnDisk } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
 import { fetchServerStatuses } from "../../../net/probe.ts";
@@ -111,7 +111,7 @@ export async function rebuildIfDamaged(server: FileRepairContext): Promise<boole
     // If the file named in the error is missing, `damage.path` falls back to the state file's path. Mention the saved
     // copy only if it is a copy of the file named in the error.
     const isCopy = damaged.bytes.length > 0 && filePathFromError(damage.error) === damage.path;
-    const why = isCopy ? `${describeDamage(damage)}. A copy is in ${kept}` : describeDamage(damage);
+    const why = isCopy ? `${damage.error.problem}. A copy is in ${kept}` : damage.error.problem;
     metrics.repairs.record({ what: "rebuild", why });
     return true;
   } catch (error) {
@@ -139,7 +139,7 @@ async function rebuildFilesFromPeers(server: FileRepairContext, damage: StorageD
   const contacts = [...new Set([...(await knownPeerAddresses(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
   const event = isRetired ? undefined : "damage";
-  log.warn(`the files of this member are ${fault}: rebuilding them`, { why: describeDamage(damage) }, event);
+  log.warn(`the files of this member are ${fault}: rebuilding them`, { why: damage.error.problem }, event);
   const knownState = {
     members: configuration,
     isAuthEnabled: await mayHaveAuthEnabled(server, recoverable, contacts),
@@ -320,8 +320,4 @@ async function knownPeerAddresses(
 function falseIfDiskFull(error: unknown): false {
   if (isDiskFull(error)) return false;
   throw error;
-}
-
-function describeDamage({ error }: StorageDamage): string {
-  return withoutAdvice(error.message);
 }

@@ -250,7 +250,7 @@ function requireEnoughVotersToRejoin(id: MemberId, voters: number): void {
 }
 
 /**
- * Returns the error for a rejoin without enough voters. It is a NoDataFilesError, so that next-step.ts appends advice on
+ * Returns the error for a rejoin without enough voters. It is a NoDataFilesError, so that next-step.ts adds advice on
  * other ways to recover.
  */
 function tooFewVotersError(id: MemberId, why: string): RaftKvError {

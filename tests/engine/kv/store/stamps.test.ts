@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 import {
   decodeCommand,
   encodeCommand,
@@ -100,7 +101,7 @@ test("G6: a damaged block is replaced by the copy of another member, and a lost 
   segments.damagedValues.onDamageFound = () => {};
   const damage = (revision: number) => {
     const record = stamps.storedStampBlockFor(revision) ?? expect.unreachable();
-    return segments.damagedValues.recordDamage(record.id, record, "damaged");
+    return segments.damagedValues.recordDamage(record.id, record, new RaftKvError("corruption", "damaged"));
   };
   const damaged = damage(100);
   expect(() => stamps.at(100)).toThrow(damaged);

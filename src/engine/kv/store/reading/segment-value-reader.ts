@@ -75,8 +75,8 @@ export class SegmentValueReader {
       );
     } catch (error) {
       if (!isCorruptionError(error)) throw error;
-      segment.markDamaged(error.message);
-      throw this.#damagedValues.recordDamage(id, this.valueIdentity(id), error.message);
+      segment.markDamaged(error.problem);
+      throw this.#damagedValues.recordDamage(id, this.valueIdentity(id), error);
     }
   }
 
