@@ -20,13 +20,13 @@ import { isCorruptionError } from "./base/errors.ts";
 import { extendStartTimeout, notifyReady, takeSystemdNotifierFromEnv } from "./cli/shared/service-manager.ts";
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 import { followMemoryLimit } from "./base/process/memory-shares.ts";
-import { NeedsRebuildError } from "./engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "./base/process/needs-restart.ts";
 import { systemClock } from "./net/system-clock.ts";
 import { hasOption } from "./cli/has-option.ts";
 
 /**
- * The pause before the process restarts itself to rebuild damaged files. It lets log output flush, and prevents a busy
- * loop if the damage recurs.
+ * The pause before the process restarts itself. It lets log output flush, and prevents a busy loop if the cause
+ * recurs.
  */
 const RESTART_PAUSE_MS = 500;
 /**
@@ -92,7 +92,7 @@ async function serve(service: LongRunningService, asJson: boolean): Promise<0 | 
     using _ = extendStartTimeout(notifySocket);
     running = await service.start(signal);
   } catch (error) {
-    if (error instanceof NeedsRebuildError) await restartProcess(log, error, signal);
+    if (error instanceof NeedsRestartError) await restartProcess(log, error, signal);
     if (signal.aborted) return 0;
     throw error;
   }
@@ -111,7 +111,7 @@ async function serve(service: LongRunningService, asJson: boolean): Promise<0 | 
   try {
     await Promise.race([running.stopped, untilAborted(signal)]);
   } catch (error) {
-    if (error instanceof NeedsRebuildError) await restartProcess(log, error, signal);
+    if (error instanceof NeedsRestartError) await restartProcess(log, error, signal);
     logFatal(log, UNSAFE_TO_CONTINUE_MESSAGE, error);
     return 1;
   }
@@ -123,19 +123,20 @@ async function serve(service: LongRunningService, asJson: boolean): Promise<0 | 
  * Re-executes this process with the same pid and flags, so that a restart needs no supervisor. On success, this
  * function never returns. It returns if `signal` is aborted or `execve` is unavailable.
  */
-async function restartProcess(log: Logger, error: NeedsRebuildError, signal: AbortSignal): Promise<void> {
-  log.error(error.messageToLogBeforeRestart, { why: error.message });
+async function restartProcess(log: Logger, error: NeedsRestartError, signal: AbortSignal): Promise<void> {
+  log.error(error.announcement, { why: error.message });
   await Bun.sleep(RESTART_PAUSE_MS);
   if (signal.aborted) return;
   process.execve?.(process.execPath, ownArguments(), process.env);
 }
 
 /**
- * Logs a fatal error. File corruption is logged without a stack trace, because it is not a bug and the trace would bury
- * the file's name.
+ * Logs a fatal error. File corruption and a restart that did not happen are logged without a stack trace, because they
+ * are not bugs and the trace would bury the cause.
  */
 function logFatal(log: Logger, message: string, error: unknown): void {
-  if (!isCorruptionError(error)) return log.error(message, { error });
+  if (!(error instanceof NeedsRestartError) && !isCorruptionError(error))
+    return log.error(message, { error });
   log.error(UNSAFE_TO_CONTINUE_MESSAGE, { error: { code: error.code, message: error.message } });
 }
 

@@ -11,7 +11,7 @@ import { serverAddress } from "../base/config/config.ts";
 import { isDiskFull, RaftKvError, nullIfRaftKvError } from "../base/errors.ts";
 import type { Node } from "../engine/node/node.ts";
 import { findMemberById } from "../engine/raft/configuration.ts";
-import { NeedsRebuildError } from "../engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "../base/process/needs-restart.ts";
 import { createEngineDependencies } from "./engine-parts.ts";
 import type { MemberFiles } from "./files.ts";
 import { MemberRpcServers } from "./ports.ts";
@@ -60,7 +60,7 @@ export interface LifecycleHookDependencies {
 
 /** Decides whether the member may go on serving (lifecycle/serving-loop.ts). */
 export interface MemberLifecycleHooks {
-  /** Called before the Raft node starts. Rejects with NeedsRebuildError if the process must restart instead. */
+  /** Called before the Raft node starts. Rejects with NeedsRestartError if the process must restart instead. */
   confirmSafeToStartNode(): Promise<void>;
   /**
    * Resolves to the reason when the process must restart, or to null when `stop` is aborted. Rejects if the process
@@ -175,10 +175,7 @@ function superviseUntilStopped(
     if (isAskedToStop || restarting !== null) return;
     restarting = shutDown(member);
     await restarting;
-    throw new NeedsRebuildError(
-      new RaftKvError("failedPrecondition", why),
-      "starting again to look for the cluster",
-    );
+    throw new NeedsRestartError("starting again to look for the cluster", why);
   };
   supervision.runUntilRestartNeeded(stopping.signal).then(restart).catch(ended.reject);
   return async () => {

@@ -7,7 +7,7 @@ import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError, joinSentences } f
 import { MIN_VOTERS_FOR_REJOIN } from "../../health/advice.ts";
 import { pause } from "../../base/clock.ts";
 import { ReplacedDirectoryError } from "../../engine/storage/fs/pinned-file-system.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "../../base/process/needs-restart.ts";
 import { type MemberFiles, openMemberFiles } from "../files.ts";
 import type { ServerOptionsWithoutId, MemberComponents } from "../options.ts";
 import { seedDnsCacheFromSavedIps } from "../peer-hint.ts";
@@ -51,7 +51,7 @@ const RESTART_AFTER_FAILED_START_MS = 30_000;
 
 /**
  * Resolves when the member serves. Rejects with RaftKvError: "unavailable" when `options.stop` is aborted, "io" if a port cannot be opened,
- * and NeedsRebuildError if the process must start again. With a manual intent, it also rejects with the reason why the member cannot start.
+ * and NeedsRestartError if the process must start again. With a manual intent, it also rejects with the reason why the member cannot start.
  */
 export async function startMember(options: ServerOptionsWithoutId): Promise<ServingMember> {
   const member = new StartingMember(options);
@@ -220,7 +220,11 @@ class MemberLifecycleLoop {
     if (this.#failedStart !== null) {
       const { error, atMs } = this.#failedStart;
       if (clock.nowMs() < atMs + RESTART_AFTER_FAILED_START_MS) throw error;
-      throw new NeedsRebuildError(error, "the files could not be used: starting again to check them");
+      throw new NeedsRestartError(
+        "the files could not be used: starting again to check them",
+        error.message,
+        { cause: error },
+      );
     }
     if (step.advice !== null) this.#log.warn(ignoredRecoveryOrderText(step.advice, facts));
     this.#member.stopReportingFileStateToPeers();
@@ -300,7 +304,7 @@ class MemberLifecycleLoop {
    */
   async #handleFailedStep(decision: StartupDecision | null, error: RaftKvError): Promise<void> {
     const { intent, stop, system } = this.#options;
-    if (error instanceof NeedsRebuildError || stop.aborted || this.#hasEtcdFiles) throw error;
+    if (error instanceof NeedsRestartError || stop.aborted || this.#hasEtcdFiles) throw error;
     const isAboutFiles =
       intent.kind === "manual" || decision?.step.kind === "serve" || decision?.step.kind === "refuse";
     const mayRetry =

@@ -27,7 +27,7 @@ import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { MemberComponents } from "../options.ts";
 import { PeerAddressFile } from "../peer-hint.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "../../base/process/needs-restart.ts";
 import { formatAddress } from "../../base/config/peers.ts";
 import { type SurveyDependencies, surveyPeers } from "./facts/survey.ts";
 
@@ -116,7 +116,7 @@ async function operatorAdviceFor(
   known: Configuration,
 ): Promise<string | null> {
   const { id, intent, stateDirectory, stop } = server.options;
-  if (stop.aborted || error instanceof NeedsRebuildError) return null;
+  if (stop.aborted || error instanceof NeedsRestartError) return null;
   if (error instanceof NoDataFilesError) {
     const situation = await gatherAdviceContext(server, known);
     return situation === null && mayBeFirstStart(server)

@@ -8,7 +8,7 @@ import { assert } from "../../base/assert.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../base/errors.ts";
 import { waitForNextPoll, pause } from "../../base/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "../../base/process/needs-restart.ts";
 import { ClusterResizer } from "../membership/resizer.ts";
 import type { MemberComponents } from "../options.ts";
 import type { MemberLifecycleHooks, LifecycleHookDependencies } from "../server.ts";
@@ -116,8 +116,7 @@ export class LifecycleLoopWhileServing implements MemberLifecycleHooks {
       const { step, facts } = decision;
       if (step.kind === "wait" && step.waitReason === "noPlatform") continue;
       const why = await this.#runStep(decision);
-      if (why !== null)
-        throw new NeedsRebuildError(new RaftKvError("failedPrecondition", why), "starting again to rejoin");
+      if (why !== null) throw new NeedsRestartError("starting again to rejoin", why);
       if (options.intent.platform !== null && facts.survey?.platformState === null)
         log.warn("the only voter starts without the record, which would show if its files are an old copy");
       return;

@@ -1,4 +1,5 @@
 import { isCorruptionError } from "../../base/errors.ts";
+import { NeedsRestartError } from "../../base/process/needs-restart.ts";
 import type { Node } from "../../engine/node/node.ts";
 import {
   CorruptStateError,
@@ -42,9 +43,10 @@ export function handleNodeFailure(
       .then(() => end(failure));
   } else if (failure instanceof EarlierIncarnationError) {
     void ports.close();
-    const restart = new NeedsRebuildError(
-      failure,
+    const restart = new NeedsRestartError(
       "the files of this member are retired: starting again to rejoin",
+      failure.message,
+      { cause: failure },
     );
     markAsEarlierIncarnation(fs, serverPaths(options.stateDirectory, options.id)).then(
       () => end(restart),

@@ -2,7 +2,7 @@
 import { crc32 } from "node:zlib";
 import { defaultConfig, type Config } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "../../base/process/needs-restart.ts";
 import { PeerUrlSelector } from "../../net/peer-urls.ts";
 import type { ServerOptions, ServerOptionsWithoutId } from "../../server/options.ts";
 import type { AutoJoinSettings } from "../../server/lifecycle/model/platform.ts";
@@ -19,9 +19,9 @@ import { PEER_PORT, givenSecretPath, simulatedServerOptions } from "../world/os/
 import { startMember } from "../../server/lifecycle/member-loop.ts";
 import type { MemberCreationMethod, StartupIntent } from "../../server/lifecycle/model/intent.ts";
 
-/** The service manager's restart delay. `REBUILD_RESTART_DELAY_US` applies instead when a member exits to rebuild its files. */
+/** The service manager's restart delay. `SELF_RESTART_DELAY_US` applies instead when a member restarts itself. */
 const RESTART_DELAY_US = 2_000_000;
-const REBUILD_RESTART_DELAY_US = 500_000;
+const SELF_RESTART_DELAY_US = 500_000;
 /** The grace period between SIGTERM and SIGKILL. */
 const STOP_GRACE_MS = 3000;
 
@@ -169,7 +169,7 @@ export class SimMachine {
       if (
         member.server === null &&
         error.code === "corruption" &&
-        !(error instanceof NeedsRebuildError) &&
+        !(error instanceof NeedsRestartError) &&
         !member.stopController.signal.aborted
       )
         this.startupCorruptionErrors.push(error.message);
@@ -181,12 +181,9 @@ export class SimMachine {
     member.simProcess.kill();
     this.drive.disk.killAllProcesses();
     member.exited.resolve();
-    timeline.schedule(
-      error instanceof NeedsRebuildError ? REBUILD_RESTART_DELAY_US : RESTART_DELAY_US,
-      () => {
-        if (this.#restartsOnExit) this.start();
-      },
-    );
+    timeline.schedule(error instanceof NeedsRestartError ? SELF_RESTART_DELAY_US : RESTART_DELAY_US, () => {
+      if (this.#restartsOnExit) this.start();
+    });
   }
 
   /** Checks that the `synced-end` file, which records the last synced entry, would be correct after a power cut now. */

@@ -19,7 +19,7 @@ import {
   isMarkedAsEarlierIncarnation,
   EarlierIncarnationError,
 } from "../../engine/storage/rebuild/damage.ts";
-import { NeedsRebuildError } from "../../engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "../../base/process/needs-restart.ts";
 import { serverPaths } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer } from "../../engine/storage/server-storage.ts";
 import type { Storage } from "../../engine/storage/storage.ts";
@@ -239,7 +239,7 @@ export class SimServer {
     this.#startProcess(async () => {
       const [fs, paths] = [this.disk.faultFreeFileSystem, serverPaths(STATE_DIRECTORY, this.id)];
       if (isMarkedAsEarlierIncarnation(fs, paths))
-        throw new NeedsRebuildError(new EarlierIncarnationError(this.id));
+        throw new NeedsRestartError("starting again to rejoin", new EarlierIncarnationError(this.id).message);
       const damage = await findDamage(fs, paths, this.id);
       if (damage !== null) throw damage.error;
       return null;
@@ -415,9 +415,9 @@ export class SimServer {
     else this.kill();
     const isPassing = error === null || error.code === "io" || error.code === "diskFull";
     if (kind === "refused" || kind === "empty") {
-      const needsOperator = !isPassing && !hasTriedToCreateFiles && !(error instanceof NeedsRebuildError);
+      const needsOperator = !isPassing && !hasTriedToCreateFiles && !(error instanceof NeedsRestartError);
       if (needsOperator) this.#eraseAndRejoin();
-    } else if (isPassing || (kind === "running" && this.isDamaged && !(error instanceof NeedsRebuildError))) {
+    } else if (isPassing || (kind === "running" && this.isDamaged && !(error instanceof NeedsRestartError))) {
       this.#restartLater();
     } else if (this.isDamaged) {
       this.#state = { kind: "refused" };

@@ -1,13 +1,11 @@
-// Every command loads this module, so it must not import the code of the storage.
-import { RaftKvError } from "../../../base/errors.ts";
+import type { RaftKvError } from "../../../base/errors.ts";
+import { NeedsRestartError } from "../../../base/process/needs-restart.ts";
 
-/** Thrown when a running member can no longer use its files. The process then restarts and rebuilds them. */
-export class NeedsRebuildError extends RaftKvError {
-  /** The message that is logged before the restart. */
-  readonly messageToLogBeforeRestart: string;
+/** Thrown when a file of a running member is damaged or missing. The process then restarts and rebuilds it. */
+export class NeedsRebuildError extends NeedsRestartError {
+  override readonly code = "corruption";
 
-  constructor(cause: RaftKvError, summary: string = "a file is damaged: starting again to rebuild it") {
-    super("corruption", cause.message, { cause });
-    this.messageToLogBeforeRestart = summary;
+  constructor(cause: RaftKvError) {
+    super("a file is damaged: starting again to rebuild it", cause.message, { cause });
   }
 }

@@ -4,11 +4,11 @@
  * snapshot is intact (rule P15).
  */
 
-import { describeError, RaftKvError, nullIfRaftKvError } from "../../../base/errors.ts";
+import { describeError, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import { retryingFileSystem } from "../../../engine/storage/fs/retrying-file-system.ts";
-import { NeedsRebuildError } from "../../../engine/storage/rebuild/needs-rebuild.ts";
+import { NeedsRestartError } from "../../../base/process/needs-restart.ts";
 import { resetFilesForRejoin } from "../../../engine/storage/rebuild/rebuild.ts";
 import { isSegmentFile, serverPaths } from "../../../engine/storage/server-files.ts";
 import { takeLock } from "../../../engine/storage/server-storage.ts";
@@ -31,7 +31,7 @@ const NO_SPACE_MESSAGE = "the leader's snapshot does not fit beside the files of
 
 /**
  * Checks periodically whether this member must discard its files to make space for the leader's snapshot. If so, calls
- * `halt`, discards the files, and rejects with NeedsRebuildError so that the process restarts. Resolves when `stop` is
+ * `halt`, discards the files, and rejects with NeedsRestartError so that the process restarts. Resolves when `stop` is
  * aborted.
  */
 export async function rejoinIfSnapshotCannotFit(
@@ -70,7 +70,7 @@ export async function rejoinIfSnapshotCannotFit(
       () => "it has given them up, and rejoins",
       (error: unknown) => `it could not give them up: ${describeError(error)}`,
     );
-  throw new NeedsRebuildError(new RaftKvError("diskFull", outcome), `${NO_SPACE_MESSAGE}: starting again`);
+  throw new NeedsRestartError(`${NO_SPACE_MESSAGE}: starting again`, outcome);
 }
 
 async function discardFilesAndRejoin(
