@@ -48,8 +48,8 @@ export const electionMutants: readonly Mutant[] = [
     violates: "Follower without a leader starts an election",
     what: "A denied vote or pre-vote resets the election timer.",
     file: "src/engine/raft/election.ts",
-    find: "  if (request.preVote) {\n    if (rivalTimeoutMinusOwnMs(",
-    replace: "  state.resetElectionTimer();\n  if (request.preVote) {\n    if (rivalTimeoutMinusOwnMs(",
+    find: "  if (request.preVote) {\n    if (preferenceOverRival(",
+    replace: "  state.resetElectionTimer();\n  if (request.preVote) {\n    if (preferenceOverRival(",
   },
   {
     name: "term-not-saved",

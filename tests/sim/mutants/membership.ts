@@ -50,7 +50,7 @@ export const membershipMutants: readonly Mutant[] = [
     also: [
       {
         file: "src/engine/raft/leader.ts",
-        find: "voters.includes(peer) ? state.log.lastIndex : state.commitIndex",
+        find: "voters.includes(peer) && !isSpare ? state.log.lastIndex : state.commitIndex",
         replace: "state.log.lastIndex",
       },
     ],
