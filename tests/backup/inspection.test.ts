@@ -111,28 +111,20 @@ test("P4: all damaged and missing files are listed", async () => {
   ]);
 });
 
-longTest(
-  "P4: a flipped bit in any file that a start needs is found",
-  async () => {
-    const fs = await server();
-    for (const path of Object.keys(await contents(fs, DIR))) {
-      if (path.endsWith("/lock")) continue;
-      // A start ignores damage in these files, as in the commit hint, and writes them again.
-      const isOptional = path.endsWith("/state-copy.json") || path.endsWith("/synced-end");
-      const before = Buffer.from((await fs.readFile(path)) ?? []);
-      for (let offset = 0; offset < before.length; offset += 5) {
-        await flipBit(fs, path, offset);
-        expect([path, offset, isUndamagedAndStartable(await inspect(fs))]).toEqual([
-          path,
-          offset,
-          isOptional,
-        ]);
-        await fs.writeFile(path, before);
-      }
+longTest("P4: a flipped bit in any file that a start needs is found", async () => {
+  const fs = await server();
+  for (const path of Object.keys(await contents(fs, DIR))) {
+    if (path.endsWith("/lock")) continue;
+    // A start ignores damage in these files, as in the commit hint, and writes them again.
+    const isOptional = path.endsWith("/state-copy.json") || path.endsWith("/synced-end");
+    const before = Buffer.from((await fs.readFile(path)) ?? []);
+    for (let offset = 0; offset < before.length; offset += 5) {
+      await flipBit(fs, path, offset);
+      expect([path, offset, isUndamagedAndStartable(await inspect(fs))]).toEqual([path, offset, isOptional]);
+      await fs.writeFile(path, before);
     }
-  },
-  30_000,
-);
+  }
+});
 
 test("P7: a server without its state file is reported as unable to start", async () => {
   const fs = await server();

@@ -48,17 +48,13 @@ test("the timeout is extended while etcd's data is read, during which no timer f
 /** Has the effect of MemoryDenyWriteExecute=yes. */
 const NO_JIT = { BUN_JSC_useJIT: "0" };
 
-longTest(
-  "without executable memory, the JIT build does not leave systemd waiting",
-  async () => {
-    await using deployment = await Deployment.create();
-    const env = { ...NO_JIT, NOTIFY_SOCKET: `@${deployment.directory}` };
-    await using frontend = spawnRaftkv([], { cwd: deployment.directory, env, program: [builtWith("jit")] });
-    expect(await frontend.stderr.text()).toContain("remove MemoryDenyWriteExecute=yes");
-    expect(await frontend.exited).toBe(2);
-  },
-  120_000,
-);
+longTest("without executable memory, the JIT build does not leave systemd waiting", async () => {
+  await using deployment = await Deployment.create();
+  const env = { ...NO_JIT, NOTIFY_SOCKET: `@${deployment.directory}` };
+  await using frontend = spawnRaftkv([], { cwd: deployment.directory, env, program: [builtWith("jit")] });
+  expect(await frontend.stderr.text()).toContain("remove MemoryDenyWriteExecute=yes");
+  expect(await frontend.exited).toBe(2);
+});
 
 longTest(
   "without executable memory, the JIT build runs and warns if systemd does not wait for it",
@@ -75,5 +71,4 @@ longTest(
     frontend.kill();
     expect(await frontend.stderr.text()).toContain("triples the CPU time");
   },
-  120_000,
 );

@@ -140,24 +140,20 @@ describe("partitions", () => {
     expect(leader.status.commitIndex).toBe(2);
   });
 
-  longTest(
-    "E9: five servers in a ring, each connected to two neighbours, keep one leader",
-    () => {
-      for (let seed = 1; seed <= 20; seed += 1) {
-        const cluster = new TestCluster({ size: 5, seed });
-        for (const { id } of cluster.servers) {
-          for (const distance of [2, 3]) cluster.cutLink(id, (id + distance) % 5);
-        }
-        cluster.elect();
-        cluster.run(20 * TIMEOUT_TICKS);
-        const leaders = cluster.safetyChecker.countOfTermsWithLeader;
-        cluster.run(20 * TIMEOUT_TICKS);
-        expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(leaders);
-        expect(cluster.leader?.status.role).toBe("leader");
+  longTest("E9: five servers in a ring, each connected to two neighbours, keep one leader", () => {
+    for (let seed = 1; seed <= 20; seed += 1) {
+      const cluster = new TestCluster({ size: 5, seed });
+      for (const { id } of cluster.servers) {
+        for (const distance of [2, 3]) cluster.cutLink(id, (id + distance) % 5);
       }
-    },
-    60_000,
-  );
+      cluster.elect();
+      cluster.run(20 * TIMEOUT_TICKS);
+      const leaders = cluster.safetyChecker.countOfTermsWithLeader;
+      cluster.run(20 * TIMEOUT_TICKS);
+      expect(cluster.safetyChecker.countOfTermsWithLeader).toBe(leaders);
+      expect(cluster.leader?.status.role).toBe("leader");
+    }
+  });
 });
 
 /**

@@ -175,39 +175,35 @@ onBothFileSystems((fresh) => {
     await eraseServer(fs, `${directory}/no/such/directory`, 1);
   });
 
-  longTest(
-    "random writes and restarts have the same effect as on an array",
-    async () => {
-      const step = record({
-        from: integer({ min: 1, max: 30 }),
-        count: integer({ min: 0, max: 12 }),
-        length: oneof(integer({ min: 1, max: 40 }), integer({ min: 300, max: 1500 })),
-        restart: integer({ min: 0, max: 3 }),
-      });
-      await holds(
-        property(array(step, { maxLength: 12 }), async (steps) => {
-          const { fs, directory } = await fresh();
-          await createServerStorage(fs, directory, IDENTITY);
-          let { storage } = await openServerStorage(fs, directory, 1, SMALL);
-          let expected: readonly Entry[] = [];
-          for (const [at, { from, count, length, restart }] of steps.entries()) {
-            const cut = from <= expected.length ? [truncate(from)] : [];
-            const kept = expected.slice(0, from - 1);
-            const added = puts(kept.length + 1, count, at + 1, length);
-            await storage.persist(group(term(at + 1), ...cut, append(...added)));
-            expected = [...kept, ...added];
-            if (restart > 0) continue;
-            await storage.close();
-            storage = (await openServerStorage(fs, directory, 1, SMALL)).storage;
-          }
+  longTest("random writes and restarts have the same effect as on an array", async () => {
+    const step = record({
+      from: integer({ min: 1, max: 30 }),
+      count: integer({ min: 0, max: 12 }),
+      length: oneof(integer({ min: 1, max: 40 }), integer({ min: 300, max: 1500 })),
+      restart: integer({ min: 0, max: 3 }),
+    });
+    await holds(
+      property(array(step, { maxLength: 12 }), async (steps) => {
+        const { fs, directory } = await fresh();
+        await createServerStorage(fs, directory, IDENTITY);
+        let { storage } = await openServerStorage(fs, directory, 1, SMALL);
+        let expected: readonly Entry[] = [];
+        for (const [at, { from, count, length, restart }] of steps.entries()) {
+          const cut = from <= expected.length ? [truncate(from)] : [];
+          const kept = expected.slice(0, from - 1);
+          const added = puts(kept.length + 1, count, at + 1, length);
+          await storage.persist(group(term(at + 1), ...cut, append(...added)));
+          expected = [...kept, ...added];
+          if (restart > 0) continue;
           await storage.close();
-          expect((await readServer(fs, directory)).log.entries).toEqual(expected);
-        }),
-        { numRuns: 8 },
-      );
-    },
-    60_000,
-  );
+          storage = (await openServerStorage(fs, directory, 1, SMALL)).storage;
+        }
+        await storage.close();
+        expect((await readServer(fs, directory)).log.entries).toEqual(expected);
+      }),
+      { numRuns: 8 },
+    );
+  });
 });
 
 /** Returns a storage, and records the calls of its file system. `plan` returns the error of a call that shall fail. */

@@ -54,7 +54,6 @@ longTest(
       "started 127.0.0.1",
     ]);
   },
-  120_000,
 );
 
 longTest(
@@ -80,5 +79,4 @@ longTest(
       { kind: "started", author },
     ]);
   },
-  120_000,
 );

@@ -298,7 +298,6 @@ longTest(
     );
     expect(stderr).toMatch(/cannot log in.*--secret.*--files/s);
   },
-  120_000,
 );
 
 longTest("a member that is stopped while it holds calls refuses them at once", () =>

@@ -50,5 +50,4 @@ longTest(
     expect((await post(members.clientUrl(1), "kv/range", { key: btoa("k") })).status).toBe(404);
     expect(await Bun.file(join(directory, "own.log")).text()).toContain("ready to serve client requests");
   },
-  120_000,
 );

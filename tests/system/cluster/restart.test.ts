@@ -64,5 +64,4 @@ longTest(
       await deployment.close();
     }
   },
-  120_000,
 );

@@ -21,19 +21,15 @@ longTest.each(["aot", "jit"] as const)("the version names the compiler %s, and B
   expect(JSON.parse(stdout)).toMatchObject({ compiler, bun: engines.bun });
 });
 
-longTest(
-  "the library for certificates compiles ahead of time without a warning",
-  async () => {
-    await using directory = await temporaryDirectory();
-    const entry = join(import.meta.dir, "../../../src/cli/shared/x509.ts");
-    const { stdout, stderr } =
-      await $`${process.execPath} build ${entry} --compile --production --aot --outfile x509`
-        .cwd(directory.path)
-        .quiet();
-    expect(`${stdout.toString()}${stderr.toString()}`).not.toContain("warn:");
-  },
-  120_000,
-);
+longTest("the library for certificates compiles ahead of time without a warning", async () => {
+  await using directory = await temporaryDirectory();
+  const entry = join(import.meta.dir, "../../../src/cli/shared/x509.ts");
+  const { stdout, stderr } =
+    await $`${process.execPath} build ${entry} --compile --production --aot --outfile x509`
+      .cwd(directory.path)
+      .quiet();
+  expect(`${stdout.toString()}${stderr.toString()}`).not.toContain("warn:");
+});
 
 test("a member tells systemd that it is ready", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });

@@ -80,5 +80,4 @@ longTest(
     await cluster.startFrontend("--start", "1");
     expect(await cluster.get("greeting")).toBe("hello");
   },
-  120_000,
 );

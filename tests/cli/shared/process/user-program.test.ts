@@ -169,7 +169,6 @@ longTest(
       stderr: expect.stringContaining("an argument must be UTF-8 text"),
     });
   },
-  120_000,
 );
 
 /** Runs the rest of the command line as in a distroless image. */

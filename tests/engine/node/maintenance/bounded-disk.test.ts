@@ -115,6 +115,5 @@ describe("disk usage", () => {
       // What the log has is in value segments, too, which go after the next checkpoint.
       expect(peak).toBeLessThan(3 * 4 * UNIT + 2 * 2 * SEGMENT_BYTES);
     },
-    60_000,
   );
 });

@@ -34,34 +34,30 @@ function otherProcess(stateDir: string) {
   return Bun.spawn([process.execPath, "-e", source], { stdout: "pipe", stderr: "inherit", stdin: "ignore" });
 }
 
-longTest(
-  "P1, P10: a killed process releases the lock, and its entries can be read",
-  async () => {
-    const stateDir = `${directory}/raft_state`;
-    await createServerStorage(fs, stateDir, IDENTITY);
-    const other = otherProcess(stateDir);
-    try {
-      const { value } = await other.stdout.getReader().read();
-      expect(Buffer.from(value ?? []).toString()).toBe("ready\n");
-      const error = await refusal(openServerStorage(fs, stateDir, 1));
-      expect(error.code).toBe("failedPrecondition");
-      expect(error.message).toContain(`${stateDir}/server_1`);
-      expect(await fs.lock(`${stateDir}/server_1/lock`)).toBeNull();
-    } finally {
-      other.kill("SIGKILL");
-      await other.exited;
-    }
-    const found = await readServer(fs, stateDir);
-    expect(found.log.entries).toEqual(puts(1, 3, 1));
-    expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual([
-      "lock",
-      "log-0000000000000001.bin",
-      "state-copy.json",
-      "synced-end",
-    ]);
-  },
-  60_000,
-);
+longTest("P1, P10: a killed process releases the lock, and its entries can be read", async () => {
+  const stateDir = `${directory}/raft_state`;
+  await createServerStorage(fs, stateDir, IDENTITY);
+  const other = otherProcess(stateDir);
+  try {
+    const { value } = await other.stdout.getReader().read();
+    expect(Buffer.from(value ?? []).toString()).toBe("ready\n");
+    const error = await refusal(openServerStorage(fs, stateDir, 1));
+    expect(error.code).toBe("failedPrecondition");
+    expect(error.message).toContain(`${stateDir}/server_1`);
+    expect(await fs.lock(`${stateDir}/server_1/lock`)).toBeNull();
+  } finally {
+    other.kill("SIGKILL");
+    await other.exited;
+  }
+  const found = await readServer(fs, stateDir);
+  expect(found.log.entries).toEqual(puts(1, 3, 1));
+  expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual([
+    "lock",
+    "log-0000000000000001.bin",
+    "state-copy.json",
+    "synced-end",
+  ]);
+});
 
 test("only the owner can read the state directory and its files", async () => {
   const stateDir = `${directory}/private`;

@@ -87,26 +87,22 @@ test("P4: a missing log or snapshot file is refused by name", async () => {
   }
 });
 
-longTest(
-  "P4: one flipped bit, at any byte of any file, is refused or makes no difference",
-  async () => {
-    const expected = await readServer(await server(), "raft_state", OPTIONS);
-    for (const path of [STATE, FIRST, MIDDLE, LAST, SNAPSHOT]) {
-      const fs = await server();
-      const whole = await read(fs, path);
-      let refusals = 0;
-      for (let at = 0; at < whole.length; at++) {
-        await fs.writeFile(path, flip(at, 1 << (at % 8))(Buffer.from(whole)));
-        const found = await readServer(fs, "raft_state", OPTIONS).catch((error: unknown) => error);
-        if (found instanceof Error) refusals++;
-        else expect(found).toEqual(expected);
-      }
-      expect([path, refusals]).toEqual([path, expect.any(Number)]);
-      expect(refusals).toBeGreaterThan(whole.length / 2);
+longTest("P4: one flipped bit, at any byte of any file, is refused or makes no difference", async () => {
+  const expected = await readServer(await server(), "raft_state", OPTIONS);
+  for (const path of [STATE, FIRST, MIDDLE, LAST, SNAPSHOT]) {
+    const fs = await server();
+    const whole = await read(fs, path);
+    let refusals = 0;
+    for (let at = 0; at < whole.length; at++) {
+      await fs.writeFile(path, flip(at, 1 << (at % 8))(Buffer.from(whole)));
+      const found = await readServer(fs, "raft_state", OPTIONS).catch((error: unknown) => error);
+      if (found instanceof Error) refusals++;
+      else expect(found).toEqual(expected);
     }
-  },
-  60_000,
-);
+    expect([path, refusals]).toEqual([path, expect.any(Number)]);
+    expect(refusals).toBeGreaterThan(whole.length / 2);
+  }
+});
 
 longTest(
   "P4, P7: a state file, a snapshot or an earlier part of the log that is cut short anywhere is refused",

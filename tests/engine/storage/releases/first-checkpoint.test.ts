@@ -66,5 +66,4 @@ longTest.each(["d319305", "08cada9"] as const)(
       }
     }
   },
-  60_000,
 );

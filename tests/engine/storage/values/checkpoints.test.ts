@@ -176,34 +176,27 @@ describe.each(Object.entries(LIVES))("%s", (_, life) => {
         await expectRecovery(disk, member.durableIndex);
       }
     },
-    120_000,
   );
 
-  longTest(
-    "P7: each operation finds the disk full once, or no free descriptor",
-    async () => {
-      for (const { sequenceNumber, name } of operations) {
-        if (!["append.append", "writeFile", "rename", "openAppend", "openRead"].includes(name)) continue;
-        const message = "ENOSPC: full";
-        const fault =
-          name === "append.append"
-            ? ({ kind: "short", bytes: 7, message } as const)
-            : ({ kind: "refuse", message } as const);
-        const disk = new MemoryDisk();
-        const { member, openFiles } = await planned(disk, (each) =>
-          each.sequenceNumber === sequenceNumber ? fault : null,
-        );
-        await life(member);
-        expect(readable(member.machine)).toBe(EXPECTED[member.durableIndex] ?? "");
-        await expectCleanEnd(member, openFiles);
-        disk.crash();
-        expect(readable((await Member.start(disk.mount())).machine)).toBe(
-          EXPECTED[member.durableIndex] ?? "",
-        );
-      }
-    },
-    120_000,
-  );
+  longTest("P7: each operation finds the disk full once, or no free descriptor", async () => {
+    for (const { sequenceNumber, name } of operations) {
+      if (!["append.append", "writeFile", "rename", "openAppend", "openRead"].includes(name)) continue;
+      const message = "ENOSPC: full";
+      const fault =
+        name === "append.append"
+          ? ({ kind: "short", bytes: 7, message } as const)
+          : ({ kind: "refuse", message } as const);
+      const disk = new MemoryDisk();
+      const { member, openFiles } = await planned(disk, (each) =>
+        each.sequenceNumber === sequenceNumber ? fault : null,
+      );
+      await life(member);
+      expect(readable(member.machine)).toBe(EXPECTED[member.durableIndex] ?? "");
+      await expectCleanEnd(member, openFiles);
+      disk.crash();
+      expect(readable((await Member.start(disk.mount())).machine)).toBe(EXPECTED[member.durableIndex] ?? "");
+    }
+  });
 });
 
 function flipped(bytes: Uint8Array, at: number): Uint8Array {

@@ -32,5 +32,4 @@ longTest(
     setPod(pods, "kv-1", "old", { deletionTimestamp: "2026-01-01T00:00:00Z" });
     await pods.logged(2, /:force:kv-2/);
   },
-  120_000,
 );
