@@ -65,8 +65,9 @@ export function incidentWarnings(
     warnings.push([
       "writesLost",
       "leads a cluster that has started from copied files, and may give out the revisions of lost writes again. Watchers and caches " +
-        "then keep lost values. The revision jumps when the upgrade is finished: once all members run this release, " +
-        `run ${raftkvCommandText(flags, "upgrade", "finish")}. To keep the way back to the previous release, restart the watchers and caches instead.`,
+        `then keep lost values. Once all members run this release, ${raftkvCommandText(flags, "upgrade", "finish")} lets the revision jump, ` +
+        "which ends the way back and the history until then, and makes a standby wait for --reload. " +
+        "Otherwise restart the watchers and caches, and end this warning by restarting each member with --bump-revision 0.",
     ]);
   if (hasUnusedRootPassword)
     warnings.push([

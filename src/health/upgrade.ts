@@ -31,10 +31,15 @@ export function describeUpgradeWait(
   const wait = upgradeWaitOf(members);
   if (wait === null) return [];
   const rises = `the cluster version rises to ${wait.toVersion}`;
+  const finish = raftkvCommandText(flags, "upgrade", "finish");
+  const back = "The members can go back to the previous release";
+  if (members.some(({ server }) => !server?.clusterId)) {
+    const until = wait.isOver ? "" : `, and at least until ${wait.endsAt}`;
+    return [`${back} while a member does not answer${until}. Once all answer, ${finish} ends the wait.`];
+  }
   return [
     wait.isOver
-      ? `The wait after the upgrade is over, so ${rises} as soon as all members run this release and have caught up.`
-      : `The members can go back to the previous release until ${wait.endsAt}. Then ${rises}. ` +
-        `To raise it now, run ${raftkvCommandText(flags, "upgrade", "finish")}.`,
+      ? `The wait after the upgrade is over, so ${rises} as soon as all members have caught up.`
+      : `${back} until ${wait.endsAt}. Then ${rises}. To raise it now, run ${finish}.`,
   ];
 }

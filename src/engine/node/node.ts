@@ -193,6 +193,7 @@ export class Node {
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
     this.versions = new ClusterVersionMonitor(this.#context, execute, recovered.upgrade?.sinceMs);
+    this.versions.onWaitOver = () => this.#givenUpWrites.forgoPostponedJump();
     this.#turnRunner = new TurnRunner({
       context: this.#context,
       raft: this.#raft,

@@ -3,9 +3,10 @@
  *
  * The record is a field of the state file and of its copy, because the log must stay readable by the previous release.
  * That release ignores the field, and writes the copy without it whenever it starts. So after a member has gone back,
- * the next upgrade begins a new wait.
+ * the next upgrade begins a new wait. So does a start from a copy of the files, like every other recovery.
  */
 import { isDiskFull } from "../../base/errors.ts";
+import { isMarkedAsNewCopy } from "./copies/rewound-mark.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { clusterVersionAt } from "./raised-format.ts";
@@ -29,11 +30,11 @@ export async function recordUpgradeStart(
 ): Promise<StateFileContent> {
   const isNeeded = clusterVersionAt(state.raisedAt) < thisStart.toVersion;
   if (state.upgrade === undefined && !isNeeded) return state;
-  if (
+  const isContinued =
     state.upgrade?.toVersion === thisStart.toVersion &&
-    !(await hasOlderReleaseRun(fs, files, state.upgrade))
-  )
-    return state;
+    !(await hasOlderReleaseRun(fs, files, state.upgrade)) &&
+    !(await isMarkedAsNewCopy(fs, files));
+  if (isContinued) return state;
   const next = { ...state, upgrade: isNeeded ? thisStart : undefined };
   try {
     await replaceFile(fs, files.stateFile, encodeStateFile(next));

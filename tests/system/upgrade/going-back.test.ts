@@ -1,6 +1,6 @@
 /** The week in which an upgrade from 0.8 can be taken back. */
 import { expect } from "bun:test";
-import { rm } from "node:fs/promises";
+import { cp, rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { DAY_MS } from "../../../src/base/time.ts";
 import { connect } from "../../../src/client/sdk/index.ts";
@@ -134,6 +134,7 @@ longTest(
           (await cluster.status(n)).role === "leader",
       );
     await restart(cluster, [0, 1], EXECUTABLE);
+    expect((await finish(2)).stderr).toContain("does not run this release");
     for (const leader of [2, 1]) {
       await lead(leader);
       expect(await finish(0)).toMatchObject({
@@ -143,6 +144,9 @@ longTest(
     }
     await cluster.stop([2]);
     expect((await finish(0)).stderr).toContain("server 2 (server-2) does not answer");
+    expect((await at(cluster, 0, "status")).stdout).toContain(
+      "while a member does not answer, and at least until",
+    );
     expect((await cluster.status(1)).clusterVersion).toBe(5);
 
     await restart(cluster, [2], EXECUTABLE);
@@ -157,6 +161,25 @@ longTest(
     );
   },
 );
+
+longTest("V6: an old copy begins a new week, whose end lets no revision jump", async () => {
+  await using cluster = await clusterOf08();
+  await restart(cluster, ALL, EXECUTABLE);
+  await letAWeekPass(cluster, ALL);
+  await rename(cluster.stateDirectory, `${cluster.stateDirectory}.old`);
+  await cp(`${cluster.stateDirectory}.old`, cluster.stateDirectory, { recursive: true });
+  const copiedMs = Date.now();
+  await restart(cluster, ALL, EXECUTABLE);
+  expect(await endOfWait(cluster)).toBeGreaterThan(copiedMs + 6 * DAY_MS);
+  const warns = async () => (await at(cluster, 0, "check")).stdout.includes("revisions of lost writes");
+  await waitFor("the warning", warns);
+
+  await letAWeekPass(cluster, ALL);
+  await restart(cluster, ALL, EXECUTABLE);
+  await waitFor("the version rises", async () => (await cluster.status(0)).clusterVersion === 6);
+  expect(Number((await put(cluster, 0, "after")).header?.revision)).toBeLessThan(10);
+  expect(await warns()).toBe(false);
+});
 
 /** Each writes the key "meanwhile", saves it if needed, and resolves to the flags that recover it. */
 const RECOVERIES: Record<string, (cluster: Deployment) => Promise<string[]>> = {

@@ -140,6 +140,14 @@ export class GivenUpWritesGuard {
     return this.#mayOweJump && !this.#canJump && !isStandby && !this.#isElectedByEnoughIntactVoters;
   }
 
+  /**
+   * Gives up a postponed jump, before the cluster version rises by itself. The copy is then a week old, and nobody may be
+   * there to see the jump discard the history and stop a standby.
+   */
+  forgoPostponedJump(): void {
+    if (!this.#canJump) this.#settledTerm = this.#dependencies.node.raft.currentTerm;
+  }
+
   get #canJump(): boolean {
     return this.#dependencies.node.machine.clusterInfo.version >= MIN_VERSION_FOR_REVISION_JUMPS;
   }

@@ -54,6 +54,8 @@ interface PolledMember {
 }
 
 export class ClusterVersionMonitor {
+  /** Called before this leader proposes a version because the wait is over. */
+  onWaitOver: () => void = () => {};
   readonly #node: NodeContext;
   readonly #propose: (command: Command) => Promise<CommandOutcome>;
   #isPollInFlight = false;
@@ -199,7 +201,9 @@ export class ClusterVersionMonitor {
         reply !== null && reply.appliedIndex >= needed ? reply.maxSupportedClusterVersion : 0,
       ),
     );
-    if (version > machine.clusterInfo.version) await this.#proposeVersion(version);
+    if (version <= machine.clusterInfo.version) return;
+    this.onWaitOver();
+    await this.#proposeVersion(version);
   }
 
   /** Asks all members for their versions. Resolves to null if the answers may not describe the present cluster. */

@@ -39,6 +39,11 @@ export async function removeRewoundMark(fs: FileSystem, files: ServerPaths): Pro
   await fs.syncDirectory(files.directory);
 }
 
+/** Resolves to whether this start has found a copy. Call it before `openRewoundMark`. */
+export async function isMarkedAsNewCopy(fs: FileSystem, files: ServerPaths): Promise<boolean> {
+  return fs.exists(pathOfMark(files)) && (await fs.readFile(pathOfMark(files)))?.length === 0;
+}
+
 /**
  * Resolves to the mark, or to undefined if there is none. Keeps the history of a new copy, so call it when the storage
  * is open, and before the node starts. `onHistoryNotKept` gets the reason if that fails, as on a full disk.
