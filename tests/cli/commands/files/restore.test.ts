@@ -21,7 +21,7 @@ import {
   snapshotBytes,
   writeSnapshot,
 } from "../../../engine/storage/sample-snapshot.ts";
-import { MAX_SUPPORTED_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { MIN_SERVING_CLUSTER_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import { NO_INHERITED_ETCD_IDS } from "../../../../src/engine/storage/member-ids.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { longTest } from "../../../long-test.ts";
@@ -55,7 +55,7 @@ longTest(
         serverId,
         members: MEMBERS,
         longIds: NO_INHERITED_ETCD_IDS,
-        firstVersion: MAX_SUPPORTED_CLUSTER_VERSION,
+        firstVersion: MIN_SERVING_CLUSTER_VERSION,
       });
       expect(recovered.snapshot?.configuration).toEqual(MEMBERS);
       expect(recovered.hardState).toMatchObject({ currentTerm: 2, votedFor: null });
