@@ -14,6 +14,8 @@ import { shouldRetryForwardedCall } from "../routing/calls/attempt-outcome.ts";
 import { requiresLeader } from "../api/etcd/leader-requirement.ts";
 import type { MemberRpcClient } from "../routing/calls/server-clients.ts";
 import type { CurrentCluster } from "../routing/calls/current-cluster.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
 import { UpstreamStream } from "./upstream.ts";
 import { RESUMED_STREAMS_HEADER } from "../auth/identity.ts";
 import { withClientVersionOf } from "../api/metrics/client-versions.ts";
@@ -33,6 +35,8 @@ const RELAY_RETRY_BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
 const MAX_STREAMS_PER_CONNECTION = GUARANTEED_CALLS_PER_CONNECTION / 2;
 /** After this long without data, the frontend sends the server a PING. It then waits equally long for the reply. */
 const PING_AFTER_IDLE_MS = 1000;
+/** How long a leader gets to commit what a cancelled call asks of it, and then to confirm that it still runs. */
+const CANCELLATION_GRACE_MS = 400;
 /** The flow-control window, which bounds the unread response bytes that the frontend buffers per stream. */
 const STREAM_WINDOW_BYTES = 64 * 1024;
 /**
@@ -74,6 +78,8 @@ export class LeaderStreamRelay {
   readonly #connections = new Set<UpstreamConnection>();
   /** For each client connection, the number of its streams on shared upstream connections. */
   readonly #streamCountsOnSharedConnections = new WeakMap<ByteStream, number>();
+  /** The pending question to each member whether it runs. All calls that were cancelled at about one time share it. */
+  readonly #pendingStatuses = new Map<MemberId, Promise<ServerStatus | null>>();
 
   constructor(current: CurrentCluster) {
     this.currentCluster = current;
@@ -133,6 +139,21 @@ export class LeaderStreamRelay {
       await Bun.sleep(backoffMs(RELAY_RETRY_BACKOFF, attempt + 1));
     }
     throw error;
+  }
+
+  /** Resolves to whether the present leader still leads when it has had the time to act on a cancellation. */
+  async outlastsCancellation(): Promise<boolean> {
+    const cluster = this.currentCluster.connection;
+    const leader = cluster?.leader ?? null;
+    if (cluster === null || leader === null) return false;
+    const graceMs = callTimeoutMs(CANCELLATION_GRACE_MS, cluster.farthestRoundTripMs);
+    await Bun.sleep(graceMs);
+    const status = await this.#pendingStatuses.getOrInsertComputed(leader.id, (id) =>
+      cluster.status(id, graceMs).finally(() => this.#pendingStatuses.delete(id)),
+    );
+    const stillLeads = status?.role === "leader" && status.term === leader.term;
+    if (!stillLeads) cluster.forgetLeader(leader);
+    return stillLeads;
   }
 
   /** Relays the call to one member. Resolves to null, or to the error if the upstream call broke off and should be retried. */

@@ -114,6 +114,7 @@ class BlockingCall {
     await relayed.catch((error: unknown) => {
       if (!this.#isWrite || !(error instanceof GrpcError)) throw error;
       if (error.status === STATUS.unavailable) this.#leaveQueueAtNextLeader();
+      else if (signal.aborted) void this.#leaveQueueIfLeaderFails();
       // An earlier attempt may have added the client to the lock's queue, so a rejected retry leaves the outcome
       // unknown.
       const isRefusal = !shouldRetryForwardedCall(error) && !isVerdict(error);
@@ -143,6 +144,11 @@ class BlockingCall {
     const content = cursor.seekToTag(RESPONSE_PAYLOAD_TAG) ? cursor.readBytes() : response;
     if (this.#lastContent?.equals(content) !== true) await this.#stream.send(frameMessage(response));
     this.#lastContent = content;
+  }
+
+  /** The leader that got the cancellation may fail before it has removed the key. */
+  async #leaveQueueIfLeaderFails(): Promise<void> {
+    if (!(await this.#leaders.outlastsCancellation())) this.#leaveQueueAtNextLeader();
   }
 
   /**

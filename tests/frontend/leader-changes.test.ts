@@ -78,6 +78,31 @@ test("W9: a cancelled Campaign does not overwrite the value of a later one with 
     expect(String((await direct.call("Election/Leader", { name })).kv.value)).toBe("new");
   }));
 
+test.each(["is killed", "is cut off"])(
+  "W9: a cancelled Lock leaves the queue, although the leader %s at that moment",
+  (what) =>
+    withCluster(async (site) => {
+      const frontend = await startFrontend(site);
+      const [leader, follower = leader] = await leaderFirst(site);
+      const direct = new SimEtcdApi(follower);
+      const name = bytes("lock");
+      const queued = async () =>
+        (await direct.call("KV/Range", { key: bytes("lock/"), range_end: bytes("lock0") })).kvs.length;
+      await direct.call("Lock/Lock", { name });
+      const cancelled = new SimEtcdApi(frontend).start("Lock/Lock", { name });
+      await site.sleep(500);
+      expect(await queued()).toBe(2);
+
+      const others = [frontend, ...site.machines].filter((each) => each !== leader).map(({ host }) => host);
+      site.network.unreachableHostsBySender.set(leader.host, others);
+      for (const host of others) site.network.unreachableHostsBySender.set(host, [leader.host]);
+      cancelled.cancel();
+      if (what === "is killed") leader.kill();
+      await site.sleep(10_000);
+      expect(await queued()).toBe(1);
+    }),
+);
+
 test("after MoveLeader, the next call goes to the new leader", () =>
   withCluster(async (site) => {
     const [leader, next = leader] = await leaderFirst(site);

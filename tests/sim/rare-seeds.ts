@@ -56,6 +56,7 @@ export const RARE_SEEDS: Readonly<Record<number, string>> = {
   3611047763: "a frontend renews an expired token at a member, while calls with it wait there",
   3685146521: "a program logs in within the same millisecond as the user whose token stays unused",
   3877189192: "a misdirected write puts entries of an abandoned history into a log file",
+  2976701649: "the leader loses power just after a frontend has cancelled a waiting Lock",
   4123428568:
     "a member with a tiny memory budget has far more keys than the clients expect; a damaged member rebuilds from a majority that has reused its term",
   3033989128: "a damaged member rebuilds its files from a majority that was rolled back to an earlier term",
