@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, setDefaultTimeout, test } from "bun:test";
 import { longTest } from "../../../long-test.ts";
 import {
   type FaultKind,
@@ -9,6 +9,9 @@ import {
   withCarefulOperator,
 } from "./scenarios.ts";
 import { boundsText, resultText, search } from "./search.ts";
+
+/** The largest search needs minutes of CPU time, which a busy machine stretches. */
+setDefaultTimeout(2_400_000);
 
 function titled(scenarios: readonly Scenario[]): [string, Scenario][] {
   return scenarios.map((scenario) => [boundsText(scenario), scenario]);
