@@ -33,10 +33,13 @@ export function describeUpgradeWait(
   const rises = `the cluster version rises to ${wait.toVersion}`;
   const finish = raftkvCommandText(flags, "upgrade", "finish");
   const back = "The members can go back to the previous release";
-  if (members.some(({ server }) => !server?.clusterId)) {
-    const until = wait.isOver ? "" : `, and at least until ${wait.endsAt}`;
-    return [`${back} while a member does not answer${until}. Once all answer, ${finish} ends the wait.`];
-  }
+  // The leader may reach a member that the caller does not, so a silent member promises no more time.
+  if (members.some(({ server }) => !server?.clusterId))
+    return [
+      wait.isOver
+        ? `The wait after the upgrade is over for the members that answer, so ${rises} once the leader finds that all are ready.`
+        : `${back} at least until ${wait.endsAt}. Once all answer, ${finish} raises the cluster version to ${wait.toVersion}.`,
+    ];
   return [
     wait.isOver
       ? `The wait after the upgrade is over, so ${rises} as soon as all members have caught up.`

@@ -144,9 +144,7 @@ longTest(
     }
     await cluster.stop([2]);
     expect((await finish(0)).stderr).toContain("server 2 (server-2) does not answer");
-    expect((await at(cluster, 0, "status")).stdout).toContain(
-      "while a member does not answer, and at least until",
-    );
+    expect((await at(cluster, 0, "status")).stdout).toContain("previous release at least until");
     expect((await cluster.status(1)).clusterVersion).toBe(5);
 
     await restart(cluster, [2], EXECUTABLE);
