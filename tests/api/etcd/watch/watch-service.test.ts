@@ -127,11 +127,12 @@ longTest("a client that does not read costs little memory, delays nobody, and mi
     const creation = encodeMessage([
       [1, "a"],
       [2, "b"],
-      // Not 0, for "from now on": the server may create a watch after the next change.
       [3, id % 2 === 0 ? 2 : 3],
     ]);
     slow.call.send(frameMessage(encodeMessage([[1, creation]])));
   }
+  // A watch that begins after the changes reads them from the history, and never has pending events.
+  await waitFor("the watches are in step", () => hub.metricCounts.inStep === watches);
   const watch = client.watch();
   await watch.create("a", prefix("a"));
   for (let change = 1; change < changes; change += 1) {
