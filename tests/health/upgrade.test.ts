@@ -14,7 +14,7 @@ test.each([
   ["after the wait", members(OVER, OVER, OVER), undefined],
   ["after the wait, with a silent member", members(OVER, OVER, null), undefined],
 ])("V6: the way back is promised only until the end of the wait: %s", (_, all, promise) => {
-  const [text] = describeUpgradeWait(all, []);
+  const text = describeUpgradeWait(all, []).join("\n");
   expect(text).toContain("to 6");
-  expect(/can go back to the previous release (.*?)\./.exec(text!)?.[1]).toBe(promise);
+  expect(/can go back to the previous release (.*?)\./.exec(text)?.[1]).toBe(promise);
 });
