@@ -195,7 +195,7 @@ conformance: build $(VENV_STAMP)
 	$(BUN) tests/harness/tiers/soak.ts conformance
 
 # Test the chart and the image on a real node; ARGS names parts; needs root and micromamba.
-kubernetes: build dist/raftkv-afa4fc6c
+kubernetes: build dist/raftkv-$(LAST_RELEASE)
 	$(BUN) tests/release/kubernetes/kubernetes.ts $(ARGS)
 
 # Install both packages with npm and Bun, and try the command, the imports, Jest, tsc and esbuild; needs the npm registry.
