@@ -150,7 +150,7 @@ fix: install ## Format the code and fix lint errors where possible
 mutants: install
 	$(BUN) tests/harness/mutation/mutants.ts $(ARGS)
 
-soak: build $(VENV_STAMP) ## Check a release with new seeds and real faults, for an hour; ARGS names parts; needs root
+soak: build $(VENV_STAMP) ## Check a release with new seeds and real faults, for up to two hours; ARGS names parts; needs root
 	$(BUN) tests/harness/tiers/soak.ts $(ARGS)
 
 # Run the checks that a new version of Bun must pass, for about three hours; needs root.
