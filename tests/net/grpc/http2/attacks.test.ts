@@ -220,6 +220,11 @@ test("complete requests whose calls do not end count as held", async () => {
   await waitFor("nothing is held", () => server.chargedMemoryBytes === 0);
 });
 
+/** The gate ends single calls. Connections are closed only if the memory is also at three quarters of the budget. */
+function isCutOffForNotReading(peer: RawPeer): boolean {
+  return peer.isClosed || (peer.headersOf(1)["grpc-message"] ?? "").includes("read this answer too slowly");
+}
+
 longTest("answers that are not read are bounded, whatever windows the client opens", async () => {
   const { port, server } = await startServer(
     {
@@ -242,7 +247,7 @@ longTest("answers that are not read are bounded, whatever windows the client ope
         peer.flush();
       }
       await Bun.sleep(100);
-      if (windowBytes === 1) await waitFor("some are closed", () => peers.some(({ isClosed }) => isClosed));
+      if (windowBytes === 1) await waitFor("some are cut off", () => peers.some(isCutOffForNotReading));
       for (const peer of peers) peer.hangUp();
     }
   });
