@@ -45,26 +45,21 @@ const RUN_LONG_TESTS = [
  */
 export const LONG_TESTS: readonly Part[] = [
   {
-    name: "tests/main",
-    minutes: 15,
-    command: `${RUN_LONG_TESTS} --path-ignore-patterns '**/web/**'`,
-    tools: [...NETWORKS, "go", "grpcurl", "helm", "nginx", "openssl", "prometheus", "promtool", "strace"],
-  },
-  {
     name: "tests/browser",
     minutes: 3,
     command: `${RUN_LONG_TESTS} ./tests/web`,
     tools: ["chromium", "nginx"],
   },
+  {
+    name: "tests/main",
+    minutes: 15,
+    command: `${RUN_LONG_TESTS} --path-ignore-patterns '**/web/**'`,
+    tools: [...NETWORKS, "go", "grpcurl", "helm", "nginx", "openssl", "prometheus", "promtool", "strace"],
+  },
 ];
 
 /** These run in virtual time, so they can run beside the other parts, on the CPU time that those leave. */
 export const SIMULATIONS: readonly Part[] = [
-  {
-    name: "simulation/all-kinds",
-    minutes: 4,
-    command: "nice -n 19 dist/raftkv simulate --seeds 100 --from 1",
-  },
   { name: "simulation/resizing", minutes: 1, command: simulate(seedsLike(114)) },
   { name: "simulation/standby", minutes: 2, command: simulate(seedsLike(118)) },
   { name: "simulation/rare", minutes: 2, command: simulate(Object.keys(RARE_SEEDS)) },
@@ -73,11 +68,19 @@ export const SIMULATIONS: readonly Part[] = [
     minutes: 1,
     command: "nice -n 19 bun tests/system/compiler/traces.ts --from 9 --seeds 16 aot jit",
   },
+  // Last, because its workers have sessions of their own, and Linux weighs `nice` only within a session.
+  {
+    name: "simulation/all-kinds",
+    minutes: 4,
+    command: "nice -n 19 dist/raftkv simulate --seeds 100 --from 1",
+  },
 ];
 
-/** All seeds are fixed here, so that a failure is caused by the commit. */
+/**
+ * All seeds are fixed here, so that a failure is caused by the commit. The parts that mostly wait come first, because only
+ * they leave CPU time for the simulations.
+ */
 export const LONG_PARTS: readonly Part[] = [
-  ...LONG_TESTS,
   { name: "night", minutes: 1, command: "bun test ./tests/server/recording/night.alone.ts", tools: NETWORKS },
   {
     name: "chaos",
@@ -105,6 +108,7 @@ export const LONG_PARTS: readonly Part[] = [
     tools: ["root", "go"],
   },
   { name: "upgrade", minutes: 1, command: "make upgrade" },
+  ...LONG_TESTS,
   // npm can loop without end while the registry has only a part of a new release of a dependency.
   { name: "package", minutes: 4, command: "timeout --kill-after 5s 25m make npm" },
   ...SIMULATIONS,
