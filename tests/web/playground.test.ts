@@ -228,8 +228,11 @@ longTest(
   STILL,
 );
 
+/** `make soak ARGS=playground` plays a whole day, which takes minutes of CPU time. */
+const HOURS = Number(process.env["PLAYGROUND_HOURS"] ?? 4);
+
 longTest(
-  "24 hours of playing do not grow the page's memory",
+  `${HOURS} hours of playing do not grow the page's memory`,
   async (page) => {
     await open(page);
     await page.getByLabel("Speed").selectOption("25");
@@ -255,11 +258,11 @@ longTest(
       await session.send("HeapProfiler.collectGarbage");
       return (await session.send("Runtime.getHeapUsage")).usedSize;
     };
-    const [early, late] = [await heapAfter(2), await heapAfter(22)];
-    process.stdout.write(`playground: heap of ${early} bytes after 2 hours, ${late} after 24\n`);
+    const [early, late] = [await heapAfter(2), await heapAfter(HOURS - 2)];
+    process.stdout.write(`playground: heap of ${early} bytes after 2 hours, ${late} after ${HOURS}\n`);
     // At normal speed, a second shows 40 ms of the cluster's time.
     const seconds = Number.parseFloat((await page.getByRole("slider").getAttribute("aria-valuetext")) ?? "");
-    expect(seconds).toBeCloseTo(24 * 3600 * 0.04, 0);
+    expect(seconds).toBeCloseTo(HOURS * 3600 * 0.04, 0);
     expect(late - early).toBeLessThan(1_000_000);
   },
   STILL,

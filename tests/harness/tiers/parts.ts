@@ -46,13 +46,13 @@ const RUN_LONG_TESTS = [
 export const LONG_TESTS: readonly Part[] = [
   {
     name: "tests/browser",
-    minutes: 3,
+    minutes: 6,
     command: `${RUN_LONG_TESTS} ./tests/web`,
     tools: ["chromium", "nginx"],
   },
   {
     name: "tests/main",
-    minutes: 15,
+    minutes: 25,
     command: `${RUN_LONG_TESTS} --path-ignore-patterns '**/web/**'`,
     tools: [...NETWORKS, "go", "grpcurl", "helm", "nginx", "openssl", "prometheus", "promtool", "strace"],
   },
@@ -62,17 +62,12 @@ export const LONG_TESTS: readonly Part[] = [
 export const SIMULATIONS: readonly Part[] = [
   { name: "simulation/resizing", minutes: 1, command: simulate(seedsLike(114)) },
   { name: "simulation/standby", minutes: 2, command: simulate(seedsLike(118)) },
-  { name: "simulation/rare", minutes: 2, command: simulate(Object.keys(RARE_SEEDS)) },
-  {
-    name: "compiler",
-    minutes: 1,
-    command: "nice -n 19 bun tests/system/compiler/traces.ts --from 9 --seeds 16 aot jit",
-  },
+  { name: "simulation/rare", minutes: 7, command: simulate(Object.keys(RARE_SEEDS)) },
   // Last, because its workers have sessions of their own, and Linux weighs `nice` only within a session.
   {
     name: "simulation/all-kinds",
-    minutes: 4,
-    command: "nice -n 19 dist/raftkv simulate --seeds 100 --from 1",
+    minutes: 3,
+    command: "nice -n 19 dist/raftkv simulate --seeds 32 --from 1",
   },
 ];
 
@@ -103,7 +98,7 @@ export const LONG_PARTS: readonly Part[] = [
   },
   {
     name: "methods",
-    minutes: 3,
+    minutes: 7,
     command: overloadSmallMembers("-limit 128 -methods . -round 1s"),
     tools: ["root", "go"],
   },

@@ -145,6 +145,12 @@ export const NAMED_PARTS: readonly Part[] = [
   ...SEARCHES,
   { name: "storage", minutes: 10, command: `SOAK=1 ${BUN_TEST} ${testsWith('"SOAK"')}` },
   { name: "archive", minutes: 4, command: "bun tests/system/torture/archive.ts" },
+  {
+    name: "playground",
+    minutes: 5,
+    command: `PLAYGROUND_HOURS=24 ${BUN_TEST} tests/web/playground.test.ts`,
+    tools: ["chromium"],
+  },
   { name: "narrow-links", minutes: 2, command: "bun tests/system/chaos/narrow-links.ts", tools: NETWORKS },
   {
     name: "planted-bugs",

@@ -5,7 +5,7 @@
  *
  * Without --from, the first seed is random. Any 32 seeds in a row have all kinds of runs.
  *
- * CI compares 16 fixed seeds, of all kinds. `make soak ARGS=compiler` has these parts:
+ * `make soak` compares 64 new seeds, and sim/determinism.test.ts two fixed ones in CI. `make soak ARGS=compiler` has these parts:
  *
  * - `compiler/traces`: 1,000 new seeds give the same traces with `aot` and `jit`
  * - `compiler/hardened-seeds`: 96 new seeds give the same traces with `hardened` and `aot`

@@ -20,7 +20,7 @@
  * The tiers search these bounds:
  *
  *   tier                    members  careful, any order  careless, any order                 careless, at rest
- *   make test-long          3        3 faults            1 fault                             3 faults
+ *   make test-long          3        3 faults            1 fault                             2 faults
  *   make soak ARGS=search   3                            2 faults, manual or on a platform   3 faults
  *   make soak ARGS=search   5        3 faults                                                1 fault; 3 lost disks
  *

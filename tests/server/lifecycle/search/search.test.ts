@@ -29,9 +29,8 @@ const QUICK = scenariosOf(3, 1, "atRest", ["lostDisk"]).filter(({ bounds }) => b
 const LONG = [
   ...withCarefulOperator(scenariosOf(3, 3, "anyTime")),
   ...scenariosOf(3, 1, "anyTime").filter(({ bounds }) => bounds.orders > 0),
-  ...scenariosOf(3, 3, "atRest").filter(({ bounds }) => bounds.faults === 3 && bounds.orders > 0),
-  // The variants.
-  ...scenariosOf(3, 2, "atRest").filter(({ bounds }) => bounds.faults === 1),
+  ...scenariosOf(3, 2, "atRest").filter(({ bounds }) => bounds.orders > 0),
+  // The variants, with two faults of some kinds.
   ...scenariosOf(3, 3, "atRest", ["lostDisk", "oldDisk"]).filter(
     ({ bounds }) => bounds.faults === 2 && bounds.orders === 1,
   ),
