@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { Term } from "../../../src/engine/raft/entry.ts";
+import type { Raft } from "../../../src/engine/raft/raft.ts";
 import { TestServer } from "./harness.ts";
 import { accepted, appendEntries, entriesOf, logOf, refused } from "./raft-values.ts";
 
@@ -192,4 +193,23 @@ test("R11: the latest entry that a leader has called committed is committed when
   expect(server.status.commitIndex).toBe(0);
   server.answerTo(appendEntries(1, [1, 1], { terms: [1, 1, 1] }));
   expect(server.status.commitIndex).toBe(3);
+});
+
+test.each([
+  ["no input", () => {}],
+  ["a tick", (raft: Raft) => void raft.tick()],
+  ["a heartbeat that asks for the sync", (raft: Raft) => raft.handleRequest(99, appendEntries(1, [2, 1]))],
+  [
+    "an entry that may not wait",
+    (raft: Raft) => raft.handleRequest(99, appendEntries(1, [2, 1], { terms: [1] })),
+  ],
+])("R13: a spare that stops after %s, before its next turn, saves what it has applied", (_, input) => {
+  const server = new TestServer({ log: logOf(1), term: 1 });
+  server.ask({ ...appendEntries(1, [1, 1], { terms: [1], leaderCommit: 2 }), mayDeferSync: true });
+  expect(server.disk.pendingBatchCount).toBe(0);
+  const saved = server.runTurn((raft) => {
+    input(raft);
+    return raft.takeDeferredDiskWrites();
+  });
+  expect(saved?.writes).toEqual([{ kind: "append", entries: expect.arrayContaining([...entriesOf(1, 1)]) }]);
 });
