@@ -114,6 +114,7 @@ export class Node {
       nowEpochMs: () => this.wallClock.nowEpochMs(),
       execute,
       awaitLinearizableRead: () => this.awaitLinearizableRead(),
+      isUpgradeWeekOver: () => this.versions.isWeekOver,
     });
     this.divergenceGuard = new LogDivergenceGuard(context, execute);
     const transport = this.#givenUpWrites.countingVotesOf(this.divergenceGuard.wrappingTransport);
@@ -192,8 +193,12 @@ export class Node {
     const applier = new Applier(this.#context, (entry, applied) => this.#onEntryApplied(entry, applied));
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
-    this.versions = new ClusterVersionMonitor(this.#context, execute, recovered.upgrade?.sinceMs);
-    this.versions.onWaitOver = () => this.#givenUpWrites.forgoPostponedJump();
+    this.versions = new ClusterVersionMonitor(
+      this.#context,
+      execute,
+      this.#givenUpWrites,
+      recovered.upgrade?.sinceMs,
+    );
     this.#turnRunner = new TurnRunner({
       context: this.#context,
       raft: this.#raft,

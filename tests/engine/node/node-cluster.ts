@@ -1,5 +1,5 @@
 import { callTimeoutMs } from "../../../src/net/grpc/client/round-trips.ts";
-import type { Clock } from "../../../src/base/clock.ts";
+import { pause, type Clock } from "../../../src/base/clock.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { MIN_SERVING_CLUSTER_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
@@ -57,6 +57,8 @@ export class NodeCluster {
   firstVersion = MIN_SERVING_CLUSTER_VERSION;
   /** For the nodes that start from now on. */
   upgradeWaitMs = 0;
+  /** The servers whose files are marked as a copy. Removing a mark takes 50 ms. */
+  readonly rewound = new Set<MemberId>();
   readonly machines = new Map<MemberId, KvStateMachine>();
   readonly closedTransports = new Set<MemberId>();
   readonly failures: unknown[] = [];
@@ -106,6 +108,10 @@ export class NodeCluster {
     storage.diskSpace = diskSpace;
     const machine = new KvStateMachine();
     this.machines.set(id, machine);
+    const removeMark = async (): Promise<void> => {
+      await pause(this.clock, 50);
+      if (!process.isDead) this.rewound.delete(id);
+    };
     const node = new Node({
       raftOptions: {
         id,
@@ -132,6 +138,7 @@ export class NodeCluster {
       storage,
       diskSpace,
       upgradeWaitMs: this.upgradeWaitMs,
+      rewound: this.rewound.has(id) ? { waitsForIntactVoters: false, removeMark } : undefined,
       recovered: storage.recovered(id, this.#created.get(id) ?? [], this.firstVersion),
       machine,
       onEvent: (event) => !process.isDead && this.events.push({ id, event }),

@@ -8,6 +8,9 @@
  *   2. A rewound member says so in its votes. A leader that needed such a vote, or its own, appends a jump before any write.
  *   3. A member is intact again once it has caught up with a leader, including that leader's jump.
  *
+ * While the cluster version allows no jump, the leader and its voters stay rewound, so that "upgrade finish" can still
+ * cause one. Each gives that up at the end of its own wait, and the version does not rise by itself before that (rule V6).
+ *
  * Example: of three voters, A is rewound. If B and C elect a leader, it has every committed entry, and the revisions
  * stay. If A and B elect one, an entry that only A and C had is lost, so the revision jumps.
  */
@@ -41,6 +44,8 @@ interface GivenUpWritesDependencies {
   readonly nowEpochMs: () => number | null;
   readonly execute: (command: Command) => Promise<CommandOutcome>;
   readonly awaitLinearizableRead: () => Promise<ReadReadiness>;
+  /** Whether the week has passed that began with this member's copy, or with its upgrade. */
+  readonly isUpgradeWeekOver: () => boolean;
 }
 
 /** The votes that this member has got as a candidate. */
@@ -55,6 +60,7 @@ export class GivenUpWritesGuard {
   /** The other voters that were rewound when they last answered. */
   readonly #rewoundPeers = new Set<MemberId>();
   #isRewound: boolean;
+  #hasMark: boolean;
   #waitsUntilMs: number;
   #election: Election = { term: 0, intactVoters: new Set(), hasRewoundVoter: false };
   #termOfOwnVote: Term = 0;
@@ -67,6 +73,7 @@ export class GivenUpWritesGuard {
     const { rewound } = dependencies.node;
     this.#dependencies = dependencies;
     this.#isRewound = rewound !== undefined;
+    this.#hasMark = this.#isRewound;
     this.#waitsUntilMs = rewound?.waitsForIntactVoters === true ? Infinity : -Infinity;
   }
 
@@ -78,6 +85,11 @@ export class GivenUpWritesGuard {
 
   stop(): void {
     this.#isStopped = true;
+  }
+
+  /** Whether this member is rewound, or would be after a restart. */
+  get hasMark(): boolean {
+    return this.#hasMark;
   }
 
   onJumpApplied(): void {
@@ -191,19 +203,26 @@ export class GivenUpWritesGuard {
         this.#hasPassedStartOfTerm;
       if (isCaughtUp && !this.#isStopped) {
         this.#isRewound = false;
-        return node.rewound?.removeMark(this.#hasAppliedJump);
+        await node.rewound?.removeMark(this.#hasAppliedJump);
+        this.#hasMark = false;
+        return;
       }
       await pause(node.clock, CATCH_UP_POLL_MS);
     }
+  }
+
+  /** Whether the leader may still append a jump because of this member's vote. */
+  get #awaitsJump(): boolean {
+    if (this.#canJump) return this.#mayOweJump;
+    const { node, isUpgradeWeekOver } = this.#dependencies;
+    return (this.#mayOweJump || this.#termOfOwnVote === node.raft.currentTerm) && !isUpgradeWeekOver();
   }
 
   /** Whether this member has applied the current leader's jump, if there is one. It follows the leader's no-op at once. */
   get #hasPassedStartOfTerm(): boolean {
     const { raft, machine } = this.#dependencies.node;
     const { leaderId, currentTerm, lastLogIndex } = raft.status();
-    if (leaderId === null || this.#mayOweJump) return false;
-    // At an older cluster version, the leader that this member has voted for can jump only later.
-    if (!this.#canJump && this.#termOfOwnVote === currentTerm) return false;
+    if (leaderId === null || this.#awaitsJump) return false;
     const { appliedIndex } = machine;
     return raft.termAt(appliedIndex === lastLogIndex ? appliedIndex : appliedIndex - 1) === currentTerm;
   }

@@ -25,6 +25,7 @@ import type { RaftStatus } from "../../raft/status.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { ClusterVersionReply } from "../peer-message.ts";
 import type { CommandOutcome } from "../pending-proposals.ts";
+import type { GivenUpWritesGuard } from "./given-up-writes.ts";
 
 export const UPGRADE_WAIT_MS: number = 7 * DAY_MS;
 
@@ -53,10 +54,11 @@ interface PolledMember {
   readonly reply: ClusterVersionReply | null;
 }
 
+type PostponedJump = Pick<GivenUpWritesGuard, "hasMark" | "forgoPostponedJump">;
+
 export class ClusterVersionMonitor {
-  /** Called before this leader proposes a version because the wait is over. */
-  onWaitOver: () => void = () => {};
   readonly #node: NodeContext;
+  readonly #postponedJump: PostponedJump;
   readonly #propose: (command: Command) => Promise<CommandOutcome>;
   #isPollInFlight = false;
   #nextPollAtMs = 0;
@@ -70,8 +72,10 @@ export class ClusterVersionMonitor {
   constructor(
     node: NodeContext,
     propose: (command: Command) => Promise<CommandOutcome>,
+    postponedJump: PostponedJump,
     upgradedAtMs?: number,
   ) {
+    this.#postponedJump = postponedJump;
     this.#upgradedAtMs = upgradedAtMs;
     this.#node = node;
     this.#propose = propose;
@@ -82,8 +86,21 @@ export class ClusterVersionMonitor {
     return this.#node.maxSupportedClusterVersion?.() ?? MAX_SUPPORTED_CLUSTER_VERSION;
   }
 
-  /** Returns when this member's wait ends, by its wall clock. Returns null if it supports no higher cluster version. */
+  /**
+   * Returns when this member's wait ends, by its wall clock. Returns null if it supports no higher cluster version.
+   * The wait lasts while the member is marked as rewound, because an election right after the raise would cause a jump.
+   */
   upgradeWaitEndsAtMs(): number | null {
+    const endsAtMs = this.#endOfWeekMs();
+    if (endsAtMs === null || !this.#postponedJump.hasMark) return endsAtMs;
+    return Math.max(endsAtMs, this.#nowEpochMs() + POLL_INTERVAL_MS);
+  }
+
+  get isWeekOver(): boolean {
+    return (this.#endOfWeekMs() ?? Infinity) <= this.#nowEpochMs();
+  }
+
+  #endOfWeekMs(): number | null {
     const { machine, upgradeWaitMs = UPGRADE_WAIT_MS } = this.#node;
     if (machine.clusterInfo.version >= this.maxSupportedClusterVersion) return null;
     // The files record no upgrade if their log had raised the version, and a leader has replaced that entry.
@@ -202,7 +219,7 @@ export class ClusterVersionMonitor {
       ),
     );
     if (version <= machine.clusterInfo.version) return;
-    this.onWaitOver();
+    this.#postponedJump.forgoPostponedJump();
     await this.#proposeVersion(version);
   }
 

@@ -105,7 +105,10 @@ test("V2: a round begins only when the previous one has ended", async () => {
     maxSupportedClusterVersion: () => 6,
     upgradeWaitMs: 0,
   });
-  const check = new ClusterVersionMonitor(node.context, async () => ({ kind: "stopping" }));
+  const check = new ClusterVersionMonitor(node.context, async () => ({ kind: "stopping" }), {
+    hasMark: false,
+    forgoPostponedJump() {},
+  });
   const askedAfterPause = async (): Promise<number> => {
     await node.pass(1000);
     check.pollIfDue(node.context.raft.status());
