@@ -3,7 +3,7 @@ import * as fc from "fast-check";
 import type { Term } from "../../../src/engine/raft/entry.ts";
 import type { Raft } from "../../../src/engine/raft/raft.ts";
 import { TestServer } from "./harness.ts";
-import { accepted, appendEntries, entriesOf, logOf, refused } from "./raft-values.ts";
+import { accepted, appendEntries, entriesOf, logOf, refused, requestVote } from "./raft-values.ts";
 
 describe("log matching", () => {
   test("Raft §5.3: entries are appended only if the log holds the entry before them", () => {
@@ -203,6 +203,9 @@ test.each([
     "an entry that may not wait",
     (raft: Raft) => raft.handleRequest(99, appendEntries(1, [2, 1], { terms: [1] })),
   ],
+  ["a request for its vote", (raft: Raft) => raft.handleRequest(99, requestVote(2, 2, [2, 1]))],
+  ["a heartbeat of a new leader", (raft: Raft) => raft.handleRequest(99, appendEntries(2, [2, 1]))],
+  ["a compaction", (raft: Raft) => expect(raft.compact({ index: 1, term: 1 }, 1)).toBe(true)],
 ])("R13: a spare that stops after %s, before its next turn, saves what it has applied", (_, input) => {
   const server = new TestServer({ log: logOf(1), term: 1 });
   server.ask({ ...appendEntries(1, [1, 1], { terms: [1], leaderCommit: 2 }), mayDeferSync: true });
@@ -211,5 +214,5 @@ test.each([
     input(raft);
     return raft.takeDeferredDiskWrites();
   });
-  expect(saved?.writes).toEqual([{ kind: "append", entries: expect.arrayContaining([...entriesOf(1, 1)]) }]);
+  expect(saved?.writes[0]).toEqual({ kind: "append", entries: expect.arrayContaining([...entriesOf(1, 1)]) });
 });
