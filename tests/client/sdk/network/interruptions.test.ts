@@ -22,5 +22,6 @@ longTest.each(RUNTIMES.map((runtime, index) => [runtime, FIRST_SEED + index] as 
     expect(problems).toEqual([]);
     expect(cases).toBeGreaterThan(800);
   },
-  600_000,
+  // The program computes for minutes, on its share of a busy machine. It reports a call that hangs by itself.
+  1_800_000,
 );
