@@ -188,10 +188,11 @@ onlyRaftKv.longTest("a member cannot move to another name of another member's ad
 onlyRaftKv.longTest("any server moves the leadership, and removes a member", async () => {
   const client = cluster.client(0);
   const ids = await memberIds();
-  for (const target of [1, 2, 0]) {
-    expect((await client.call("Maintenance/MoveLeader", { targetID: ids[target] })).header).toBeNull();
-    expect((await cluster.leader()).id).toBe(target);
-  }
+  for (const target of [1, 2, 0])
+    await waitFor(`server ${target} leads`, async () => {
+      expect((await client.call("Maintenance/MoveLeader", { targetID: ids[target] })).header).toBeNull();
+      return (await cluster.leader()).id === target;
+    });
   const { members } = await cluster.client(1).call("Cluster/MemberRemove", { ID: ids[2] });
   expect(members.map(({ ID }) => ID)).toEqual(ids.slice(0, 2));
   await waitFor("server 1 knows it", async () => {

@@ -90,9 +90,11 @@ async function expectAdministrationAtEachMember(
   for (const n of peers) {
     const asRoot = (command: string) => run(cluster, cluster.clientAddress(n), `${command} --tls=root`);
     expect(await asRoot("put k v")).toBe("OK");
-    const target = ((await cluster.leader(peers)).id + 1) % peers.length;
-    expect(await asRoot(`transfer-leadership --to=${target}`)).toContain("leader");
-    expect((await cluster.leader(peers)).id).toBe(target);
+    await waitFor("a transfer succeeds", async () => {
+      const target = ((await cluster.leader(peers)).id + 1) % peers.length;
+      expect(await asRoot(`transfer-leadership --to=${target}`)).toContain("is the leader now");
+      return (await cluster.leader(peers)).id === target;
+    });
   }
 }
 

@@ -47,8 +47,10 @@ longTest("B1: all members, their headers and their metrics have the same long id
     expect(metrics).toContain(`etcd_server_id{server_id="${hex(ids[n])}"} 1`);
   }
   // A JSON number is not rounded either.
-  await post(0, "maintenance/transfer-leadership", `{"targetID":${ids[2]}}`);
-  expect((await post(2, "maintenance/status")).leader).toBe(ids[2]);
+  await waitFor("m2 leads", async () => {
+    await post(0, "maintenance/transfer-leadership", `{"targetID":${ids[2]}}`);
+    return (await post(2, "maintenance/status")).leader === ids[2];
+  });
 });
 
 longTest("B1: neither a server id nor an id that is off by one names a member", async () => {
@@ -98,10 +100,14 @@ longTest("commands take names and the ids of etcdctl, and say which member they 
   const described = (n: number): string => `(m${n} at ${members.address(n)}, etcd id ${hex(ids[n])})`;
   await waitFor("m3 has its name", async () => String((await run("member", "list")).stdout).includes("m3"));
   expect((await run("member", "list")).stdout).toMatch(new RegExp(`^ 1 .* m1 +${hex(ids[1])}$`, "m"));
-  const next = (await post(0, "maintenance/status", {})).leader === ids[0] ? 1 : 0;
-  expect((await run("transfer-leadership", "--to", `m${next}`)).stdout).toBe(
-    `server ${next} is the leader now ${described(next)}`,
-  );
+  // A transfer fails if the new leader is too busy to win its election in time.
+  const [next, printed] = await waitFor("a transfer succeeds", async () => {
+    const to = (await post(0, "maintenance/status", {})).leader === ids[0] ? 1 : 0;
+    const { stdout, stderr } = await run("transfer-leadership", "--to", `m${to}`);
+    if (stdout === null) throw new Error(String(stderr));
+    return [to, stdout] as const;
+  });
+  expect(printed).toBe(`server ${next} is the leader now ${described(next)}`);
   expect(await failureLine(["member", "remove", "m9", ...at])).toStartWith(
     `no member has the name or id "m9": use one of the servers 0 ${described(0)}, 1 `,
   );

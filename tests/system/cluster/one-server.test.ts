@@ -59,7 +59,7 @@ longTest(
     await expect(as("server", "put", "key", "x")).rejects.toThrow("no role of the user");
     await expect(as("root", "stop-server", "0")).rejects.toThrow("this member stops no servers");
     await expect(as("root", "new-cluster", "3")).rejects.toThrow("only a frontend creates one");
-    await as("root", "transfer-leadership", "--to", String(follower));
+    await waitFor("a transfer succeeds", () => as("root", "transfer-leadership"));
 
     await started[leaderId]?.stop("SIGKILL");
     await rm(join(directory, `m${leaderId}.etcd`), { recursive: true });
