@@ -64,4 +64,6 @@ export const RARE_SEEDS: Readonly<Record<number, string>> = {
   3033989172: "a watch is cancelled because its restore was taken back",
   4171510380: "one of five copies takes 14 s to read, and the others wait for it",
   4197982463: "a removed server asks for a pre-vote during a leadership transfer",
+  3093685286: "a paused leader steps down as it resumes, with a backlog of events",
+  3093685401: "the follower whose in-flight window must fill is a spare",
 };

@@ -184,7 +184,9 @@ export class TimeoutChecker {
     const { nowUs } = this.#timeline;
     times.lostLeadershipAtUs ??= nowUs;
     const pending = server.countPendingClientCalls(times.lostLeadershipAtUs);
-    const sinceUs = nowUs - Math.max(times.lostLeadershipAtUs, times.resumedFromPauseAtUs);
+    // After a pause, the events that have piled up come first.
+    const sinceUs =
+      nowUs - Math.max(times.lostLeadershipAtUs, times.resumedFromPauseAtUs + EVENT_LOOP_SLACK_US);
     check("Pending requests are answered", pending === 0 || sinceUs < EVENT_LOOP_SLACK_US, () => {
       return `${pending} clients wait for server ${server.id}, which has not led for ${sinceUs / 1e3} ms`;
     });

@@ -1,5 +1,6 @@
 /** Faults that hit a single follower. The leader must not change, and the follower must catch up afterwards. */
 import { votersOf } from "../../../engine/raft/configuration.ts";
+import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
 import { MIN_CLUSTER_SIZE_TO_REPLACE_SERVER } from "../../settings.ts";
 import { range } from "../../world/cluster.ts";
@@ -203,7 +204,10 @@ function checkInflightWindowFills(healed: HealedCluster, leader: ServerWithNode,
   network.settings = { ...networkSettings, latencyMinUs: networkSettings.latencyMaxUs };
   let inFlight = 0;
   for (let attempt = 0; attempt < MAX_TRIES_TO_FILL_INFLIGHT_WINDOW && inFlight < maxInflight; attempt += 1) {
-    inFlight = measurePeakInflight(healed, leader, follower, `message ${attempt}`);
+    // A spare gets entries only once they are committed, so the last attempt waits for that.
+    const isLast = attempt === MAX_TRIES_TO_FILL_INFLIGHT_WINDOW - 1;
+    const waitUs = 2 * networkSettings.latencyMaxUs + (isLast ? ELECTION_TIMEOUT_US : 0);
+    inFlight = measurePeakInflight(healed, leader, follower, `message ${attempt}`, waitUs);
     healed.runUntilConverged("after a follower got many messages at once");
   }
   network.settings = networkSettings;
@@ -218,6 +222,7 @@ function measurePeakInflight(
   { server: leader, node }: ServerWithNode,
   follower: SimServer,
   what: string,
+  waitUs: number,
 ): number {
   const { timeline, settings } = healed.cluster;
   const { currentTerm } = node.status();
@@ -229,7 +234,7 @@ function measurePeakInflight(
   }
   let inFlight = 0;
   healed.runAtMost(
-    2 * settings.network.latencyMaxUs,
+    waitUs,
     () => {
       inFlight = Math.max(inFlight, leader.inFlightAppendCount(follower.id, currentTerm));
       return inFlight >= settings.maxInflight;
