@@ -20,17 +20,22 @@ const SLOW_BODY_MS = 200;
 const MIN_BODY_BYTES_WORTH_A_CONNECTION = 256 * 1024;
 
 export class BodyBuffer {
-  /** Whether the connection must close after the response. */
-  isOversized = false;
   readonly #socket: ByteStream;
   readonly #account: MemoryAccount;
   #grantedAtMs = 0;
   #isGrowing = false;
+  /** The largest size that a body has allowed the buffer. It keeps that size for later requests. */
+  #grownBytes = 0;
   #chargedBytes = 0;
 
   constructor(socket: ByteStream, account: MemoryAccount) {
     this.#socket = socket;
     this.#account = account;
+  }
+
+  /** Whether the connection must close after the response. Its share shrinks when more clients connect. */
+  get isOversized(): boolean {
+    return this.#grownBytes > this.#account.fairShareBytes;
   }
 
   /** Counts the buffer, which the body fills, so that further bodies are refused in time. */
@@ -44,10 +49,9 @@ export class BodyBuffer {
     this.#chargeOnly(0);
     this.#grantedAtMs = performance.now();
     const isFixed = hasFixedReceiveBuffers(this.#account.budget);
-    const fits = (isFixed ? USUAL_RECEIVE_BUFFER_BYTES : 2 * bodyBytes) <= this.#account.fairShareBytes;
-    if (!fits && bodyBytes < MIN_BODY_BYTES_WORTH_A_CONNECTION) return;
-    this.isOversized = !fits;
-    letReceiveBufferGrow(this.#socket);
+    const bufferBytes = isFixed ? USUAL_RECEIVE_BUFFER_BYTES : 2 * bodyBytes;
+    if (bufferBytes > this.#account.fairShareBytes && bodyBytes < MIN_BODY_BYTES_WORTH_A_CONNECTION) return;
+    this.#grow(bufferBytes);
     if (isFixed) fixReceiveBuffer(this.#socket);
   }
 
@@ -56,7 +60,7 @@ export class BodyBuffer {
     const isSlow = performance.now() - this.#grantedAtMs >= SLOW_BODY_MS;
     if (!isSlow || this.#isGrowing || 2 * bodyBytes > this.#account.fairShareBytes) return;
     this.#isGrowing = true;
-    letReceiveBufferGrow(this.#socket);
+    this.#grow(2 * bodyBytes);
   }
 
   onBodyReleased(): void {
@@ -64,6 +68,11 @@ export class BodyBuffer {
       fixReceiveBuffer(this.#socket);
     this.#isGrowing = false;
     this.#chargeOnly(0);
+  }
+
+  #grow(expectedBytes: number): void {
+    this.#grownBytes = Math.max(this.#grownBytes, expectedBytes);
+    letReceiveBufferGrow(this.#socket);
   }
 
   #chargeOnly(bytes: number): void {

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { release } from "node:os";
-import { afterEach, expect } from "bun:test";
+import { afterEach, expect, spyOn } from "bun:test";
 import { createCa, createCertificate } from "../../../../src/cli/shared/certificates.ts";
 import { openTls } from "../../../../src/net/grpc/client/client-socket.ts";
 import type { HttpHandler } from "../../../../src/net/grpc/http1/http1.ts";
@@ -35,6 +35,15 @@ afterEach(closeAll);
 
 /** The budget of a member with 128 MiB. */
 const smallBudget = () => new MemoryBudget(36 * MIB);
+
+/** Stops the clock, because the server lets the buffer grow for a body that takes long, also on a busy machine. */
+function stopClock() {
+  let nowMs = performance.now();
+  const spy = spyOn(performance, "now").mockImplementation(() => nowMs);
+  const resume = () => spy.mockRestore();
+  onCleanUp(resume);
+  return { resume, advance: (ms: number) => void (nowMs += ms) };
+}
 
 /** Returns what the kernel says about one end of the only open connection to `port`. */
 function kernelView(port: number, end: "server" | "client") {
@@ -88,11 +97,13 @@ test("the kernel holds little of the HTTP/1 requests that the server does not re
   const socket = connect(port, "127.0.0.1");
   onCleanUp(() => socket.destroy());
   const upload = `POST / HTTP/1.1\r\ncontent-length: ${2 * MIB}\r\n\r\n${"x".repeat(2 * MIB)}`;
+  const clock = stopClock();
   // The kernel enlarges the buffer of a socket that is read quickly.
   for (let n = 0; n < 5; n++) {
     socket.write(upload);
     await once(socket, "data");
   }
+  clock.resume();
   socket.write(`GET /slow HTTP/1.1\r\n\r\n${upload.repeat(20)}`);
   await waitFor("the server's window is full", () => kernelView(port, "client").waitsForWindow);
   expect(kernelView(port, "server").receiveBytes).toBeLessThan(MAX_KERNEL_BYTES);
@@ -145,6 +156,40 @@ test.each([
   const [answer] = await once(upload(await listen(() => new Response(), budget)), "data");
   expect(String(answer)).toContain(`connection: ${header}`);
 });
+
+const NEXT_REQUESTS = {
+  "a large body": UPLOAD,
+  "a small body": "POST / HTTP/1.1\r\ncontent-length: 1\r\n\r\nx",
+  "no body": "GET / HTTP/1.1\r\n\r\n",
+};
+
+test.each([
+  { budgetMib: 36, first: "slow", count: 2, next: "a large body", header: "keep-alive" },
+  { budgetMib: 36, first: "slow", count: 20, next: "a large body", header: "close" },
+  { budgetMib: 36, first: "slow", count: 20, next: "a small body", header: "close" },
+  { budgetMib: 36, first: "slow", count: 20, next: "no body", header: "close" },
+  { budgetMib: 36, first: "quick", count: 20, next: "no body", header: "keep-alive" },
+  { budgetMib: 36, first: "quick", count: 100, next: "no body", header: "close" },
+  { budgetMib: 512, first: "quick", count: 20, next: "no body", header: "keep-alive" },
+  { budgetMib: 512, first: "quick", count: 100, next: "no body", header: "close" },
+] as const)(
+  "after a $first body, a request with $next is told $header once $count connections share $budgetMib MiB",
+  async ({ budgetMib, first, count, next, header }) => {
+    const budget = new MemoryBudget(budgetMib * MIB);
+    const socket = connect(await listen(() => new Response(), budget), "127.0.0.1");
+    onCleanUp(() => socket.destroy());
+    const answerTo = async (bytes: string | Buffer) => {
+      socket.write(bytes);
+      return String((await once(socket, "data"))[0]);
+    };
+    const clock = stopClock();
+    await answerTo(`POST / HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: ${MIB}\r\n\r\n`);
+    if (first === "slow") clock.advance(1000);
+    expect(await answerTo("x".repeat(MIB))).toContain("connection: keep-alive");
+    for (let n = 1; n < count; n++) budget.openAccount(() => {});
+    expect(await answerTo(NEXT_REQUESTS[next])).toContain(`connection: ${header}`);
+  },
+);
 
 function describeReceiveBuffer({ descriptor = -1 }: ByteStream) {
   const [SOL_SOCKET, SO_BUF_LOCK] = [1, 72];
