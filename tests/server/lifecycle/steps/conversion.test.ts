@@ -112,7 +112,18 @@ longTest(
 
 test("all members refuse if one has other data, and keep etcd's files in use", async () => {
   const names = ["a", "b", "behind"];
-  for (const outcome of await Promise.allSettled(names.map((name) => converted(name)))) {
+  const firstOutcomes = new Map<string, PromiseSettledResult<unknown>>();
+  const stop = new AbortController();
+  // A member that has refused ends, maybe before a slower one has seen it. That one waits until it is started again.
+  const supervise = async (name: string) => {
+    while (firstOutcomes.size < names.length) {
+      const [outcome] = await Promise.allSettled([converted(name, stop.signal)]);
+      if (!firstOutcomes.has(name)) firstOutcomes.set(name, outcome);
+    }
+    stop.abort();
+  };
+  await Promise.all(names.map(supervise));
+  for (const outcome of firstOutcomes.values()) {
     const message = expect.stringMatching(/has other data \(revision 1[34].*etcdctl snapshot save/);
     expect(outcome).toMatchObject({ status: "rejected", reason: { message } });
   }
