@@ -2,6 +2,7 @@ import { expect } from "bun:test";
 import { Random } from "../../../src/base/random.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import { builtWith } from "../../harness/programs.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
 
 const IDS = [0, 1, 2];
@@ -41,7 +42,11 @@ longTest("members of both compilers agree on their hashes, and open each other's
       hashes.add(`${hash} at ${header.revision}`);
     }
     expect([...hashes]).toHaveLength(1);
-    expect(await cluster.run("check", "--address", cluster.clientAddress(0))).toMatchObject({ code: 0 });
+    // On a busy machine, it warns of pauses for some seconds after the writes.
+    await waitFor("check passes", async () => {
+      expect(await cluster.run("check", "--address", cluster.clientAddress(0))).toMatchObject({ code: 0 });
+      return true;
+    });
     await cluster.kill(IDS);
   }
 });
