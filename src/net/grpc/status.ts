@@ -48,6 +48,9 @@ export class GrpcError extends Error {
   }
 }
 
+/** A status that the server has sent. A timeout or a lost connection can have the same status, but is a plain GrpcError. */
+export class StatusFromServer extends GrpcError {}
+
 /** Returns the error of a call that had no effect, and may succeed when the server has less to do. */
 export function overloadedError(message: string): GrpcError {
   return new GrpcError(STATUS.resourceExhausted, message, [], "overloaded");

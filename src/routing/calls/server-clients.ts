@@ -18,6 +18,11 @@ export function startupWaitReason({ cause }: RaftKvError): string | null {
   return isStarting ? cause.message : null;
 }
 
+/** Returns whether a member has rejected Status because it is reading a copy of its files. */
+export function isReadingCopyNotice({ cause }: RaftKvError): boolean {
+  return cause instanceof GrpcError && cause.reason === MEMBER_READING_COPY_ERROR_REASON;
+}
+
 export type MemberRpcClient = RpcClient<"KeyValueStore">;
 
 /** The result of a Status call to one server. `status` is null if the expected server did not respond in time. */

@@ -11,7 +11,7 @@ import { headerValue } from "../http2/request-head.ts";
 import type { OutgoingContent, Stream, StreamEndReason, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message-reader.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import { DATA_LOSS_TRAILER, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
+import { DATA_LOSS_TRAILER, GrpcError, REASON_TRAILER, STATUS, StatusFromServer } from "../status.ts";
 import { HTTP2_REQUIRED_ERROR } from "../call-errors.ts";
 import { formatTimeout } from "../timeout.ts";
 import { callTimeoutMs } from "./round-trips.ts";
@@ -338,7 +338,12 @@ function errorFromTrailers(trailers: readonly HeaderField[]): GrpcError | null {
   if (status === null) return errorFromHttpStatus(headerValue(trailers, ":status") ?? "missing");
   const message = unescape(headerValue(trailers, "grpc-message") ?? "");
   const kept = trailers.filter(({ name }) => name === DATA_LOSS_TRAILER);
-  return new GrpcError(parseStatus(status), message, kept, headerValue(trailers, REASON_TRAILER) ?? "");
+  return new StatusFromServer(
+    parseStatus(status),
+    message,
+    kept,
+    headerValue(trailers, REASON_TRAILER) ?? "",
+  );
 }
 
 function parseStatus(text: string): number {

@@ -3,9 +3,10 @@ import type { ServerStatus } from "../../../../proto/raft.ts";
 import { remoteFileChunkReader } from "../../../api/peer/member-files.ts";
 import { askIfPeerAuthWouldSucceed } from "../../../api/peer/peer-check.ts";
 import type { Authenticator } from "../../../auth/identity.ts";
+import { pause } from "../../../base/clock.ts";
 import { RaftKvError, raftKvErrorOrRethrow, nullIfRaftKvError } from "../../../base/errors.ts";
 import type { MemberAddressBook } from "../../../net/member-addresses.ts";
-import { startupWaitReason } from "../../../routing/calls/server-clients.ts";
+import { isReadingCopyNotice, startupWaitReason } from "../../../routing/calls/server-clients.ts";
 import { type Configuration, findMemberById } from "../../../engine/raft/configuration.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { LogPosition } from "../../../engine/raft/snapshot-position.ts";
@@ -19,7 +20,7 @@ import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
 import { rankCriteriaFromStatus } from "../../../engine/storage/recovery/survivor-ranking.ts";
 import type { StateFileContent } from "../../../engine/storage/state-file.ts";
 import { firstRecordOf } from "../../../engine/storage/text-record.ts";
-import type { Dialer } from "../../../net/dialer.ts";
+import { STATUS, StatusFromServer } from "../../../net/grpc/status.ts";
 import { hasNoMemberAt } from "../../../net/target-cluster.ts";
 import { askStatus } from "../../../net/probe.ts";
 import {
@@ -34,6 +35,8 @@ import {
  * cannot have expired yet.
  */
 const REFUSED_VS_TIMED_OUT_CUTOFF_MS = 900;
+const UNKNOWN_PEER_POLL_MS = 200;
+const UNKNOWN_PEER_STATE: PeerState = { kind: "starting", hasFiles: true };
 
 /**
  * Two virtual files that peers can request with the ReadFile RPC:
@@ -70,7 +73,7 @@ export interface SurveyQuery {
    * What the survey asks of each peer:
    *   "status"     the status only
    *   "logs"       the status, or the end of the peer's log if the peer is not serving
-   *   "patiently"  the same as "logs", but with retries until the timeout, because the peer may be paused or busy
+   *   "patiently"  the same as "logs", but with retries until the timeout, for a peer that is paused, busy or starting
    *   "votes"      the status and the state file; only voters are asked
    */
   readonly detailLevel: "status" | "logs" | "patiently" | "votes";
@@ -125,7 +128,32 @@ export async function surveyPeers(
   return [...answers.values()].filter((answer) => answer !== null);
 }
 
+/**
+ * Finding a peer's state takes several calls. Each can time out, and the peer can reach another stage of its start
+ * between two of them. A patient survey therefore begins anew until it has the whole state, or the time is over. A peer
+ * that has answered once does not count as silent if it then stalls.
+ */
 async function surveyPeer(
+  authenticator: Authenticator,
+  query: SurveyQuery,
+  address: string,
+  known: readonly string[],
+): Promise<SurveyAnswer> {
+  const { clock } = authenticator.dialer.network;
+  let signOfLife: SurveyAnswer | null = null;
+  for (const endMs = clock.nowMs() + query.timeoutMs; ;) {
+    const askedMs = clock.nowMs();
+    const answer = await askPeerOnce(authenticator, query, address, known);
+    const hasTimedOut = answer.kind === "silent" && clock.nowMs() - askedMs >= REFUSED_VS_TIMED_OUT_CUTOFF_MS;
+    const isUnknown = answer.kind === "starting" && answer.hasFiles;
+    if (query.detailLevel !== "patiently" || !(hasTimedOut || isUnknown)) return answer;
+    if (isUnknown) signOfLife = answer;
+    if (clock.nowMs() >= endMs) return signOfLife ?? answer;
+    if (isUnknown) await pause(clock, UNKNOWN_PEER_POLL_MS);
+  }
+}
+
+async function askPeerOnce(
   authenticator: Authenticator,
   query: SurveyQuery,
   address: string,
@@ -142,10 +170,10 @@ async function surveyPeer(
   // its old, incomplete log.
   const state = query.detailLevel === "votes" ? await readNewestStateFile(remote.source) : null;
   if (query.detailLevel === "votes" && state === null) return { kind: "silent", address, status: null };
-  const reply = await statusOrFailure(authenticator.dialer, query, address);
-  const status = typeof reply === "string" ? null : reply;
+  const reply = await askStatus(authenticator.dialer, address, query.timeoutMs);
+  const status = reply instanceof RaftKvError ? null : reply;
   const found =
-    typeof reply === "string"
+    reply instanceof RaftKvError
       ? await peerStateFromFiles(remote.source, query, reply)
       : await peerStateFromStatus(authenticator, query, address, reply);
   // The peer may belong to an unrelated cluster in two cases:
@@ -165,27 +193,9 @@ async function surveyPeer(
   return { ...answer, saved: { state, copyEnd } };
 }
 
-type StatusRequestFailure = "starting" | "silent";
-
-async function statusOrFailure(
-  dialer: Dialer,
-  { timeoutMs, detailLevel }: SurveyQuery,
-  address: string,
-): Promise<ServerStatus | StatusRequestFailure> {
-  const { clock } = dialer.network;
-  for (const endMs = clock.nowMs() + timeoutMs; ;) {
-    const askedMs = clock.nowMs();
-    const status = await askStatus(dialer, address, timeoutMs);
-    if (!(status instanceof RaftKvError)) return status;
-    if (startupWaitReason(status) !== null) return "starting";
-    const isRefused = clock.nowMs() - askedMs < REFUSED_VS_TIMED_OUT_CUTOFF_MS;
-    if (isRefused || detailLevel !== "patiently" || clock.nowMs() >= endMs) return "silent";
-  }
-}
-
 async function peerStateFromStatus(
   authenticator: Authenticator,
-  { clusterId, ownId }: SurveyQuery,
+  { clusterId, ownId, detailLevel }: SurveyQuery,
   address: string,
   status: ServerStatus,
 ): Promise<PeerState> {
@@ -196,6 +206,8 @@ async function peerStateFromStatus(
   const replica = replicaStateFromStatus(status);
   if (status.clusterId !== clusterId || ownId === null) {
     const peer = await askIfPeerAuthWouldSucceed(authenticator, address).catch(nullIfRaftKvError);
+    // Without this answer, a forced cluster would look like an unrelated one.
+    if (peer === null && detailLevel === "patiently") return UNKNOWN_PEER_STATE;
     return { ...replica, formerClusters: peer?.formerClusters ?? [] };
   }
   return replica;
@@ -208,27 +220,45 @@ async function peerStateFromStatus(
 async function peerStateFromFiles(
   files: FileChunkReader,
   { clusterId, detailLevel }: SurveyQuery,
-  failure: StatusRequestFailure,
+  statusError: RaftKvError,
 ): Promise<PeerState> {
-  if (failure === "silent") return { kind: "silent" };
-  const unknown: PeerState = { kind: "starting", hasFiles: false };
-  if (detailLevel === "status" || detailLevel === "votes") return unknown;
-  const [replica, notice, stateFile] = await Promise.all([
-    readPeerJsonFile<ReplicaState>(files, REPLICA_STATE_FILE),
-    readPeerJsonFile<ForcedStartAnnouncement>(files, FORCED_START_ANNOUNCEMENT_FILE),
-    files(STATE_FILE_NAME_FOR_CHUNK_READER, 0).catch(raftKvErrorOrRethrow),
+  if (startupWaitReason(statusError) === null) return { kind: "silent" };
+  if (detailLevel === "status" || detailLevel === "votes") return UNKNOWN_PEER_STATE;
+  const read = (name: string): Promise<Uint8Array | RaftKvError> =>
+    files(name, 0).catch(raftKvErrorOrRethrow);
+  const reads = await Promise.all([
+    read(REPLICA_STATE_FILE),
+    read(FORCED_START_ANNOUNCEMENT_FILE),
+    read(STATE_FILE_NAME_FOR_CHUNK_READER),
   ]);
+  const [replicaFile, noticeFile, stateFile] = reads;
+  const replica = parsePeerJsonFile<ReplicaState>(replicaFile);
   if (replica !== null) return replica;
+  const notice = parsePeerJsonFile<ForcedStartAnnouncement>(noticeFile);
   if (notice !== null)
     return { ...replicaStateFromLogEnd(clusterId, notice.last), id: notice.id, forceState: notice.state };
-  if (stateFile instanceof RaftKvError && stateFile.code !== "permissionDenied") return unknown;
-  const last = await readLogEnd(files).catch(nullIfRaftKvError);
-  return last === null ? { kind: "starting", hasFiles: true } : replicaStateFromLogEnd(clusterId, last);
+  if (reads.every(isRefusalToSupplyFiles))
+    return { kind: "starting", hasFiles: isReadingCopyNotice(statusError) };
+  const last = stateFile instanceof RaftKvError ? null : await readLogEnd(files).catch(nullIfRaftKvError);
+  return last === null ? UNKNOWN_PEER_STATE : replicaStateFromLogEnd(clusterId, last);
+}
+
+/**
+ * Returns whether a starting peer has itself said that it supplies no such file. Any other failure leaves open what the
+ * peer has: the call may have timed out, or the peer may have begun to serve another cluster.
+ */
+function isRefusalToSupplyFiles(read: Uint8Array | RaftKvError): boolean {
+  const cause = read instanceof RaftKvError ? read.cause : null;
+  return cause instanceof StatusFromServer && cause.status === STATUS.unavailable;
 }
 
 /** Reads the file `name` from a peer, and parses its first record as JSON. Resolves to null if the file cannot be read. */
 export async function readPeerJsonFile<T>(files: FileChunkReader, name: string): Promise<T | null> {
-  return JSON.parse(firstRecordOf(await files(name, 0).catch(nullIfRaftKvError)) ?? "null") as T | null;
+  return parsePeerJsonFile<T>(await files(name, 0).catch(raftKvErrorOrRethrow));
+}
+
+function parsePeerJsonFile<T>(read: Uint8Array | RaftKvError): T | null {
+  return read instanceof RaftKvError ? null : (JSON.parse(firstRecordOf(read) ?? "null") as T | null);
 }
 
 type ReportedStatus = Pick<

@@ -130,7 +130,10 @@ export type PeerState =
   | { readonly kind: "empty" }
   /** The peer has files, but will never serve from them again. */
   | { readonly kind: "stopped" }
-  /** The peer is still starting, and its log position is unknown. If the position is known, the kind is "holder". */
+  /**
+   * The peer is running, but its state is unknown, usually because it is still starting. If the state is known, the kind
+   * is "holder". `hasFiles` is false only if the peer itself has said that it supplies no files.
+   */
   | { readonly kind: "starting"; readonly hasFiles: boolean }
   /** An unrelated server answered at the peer's address, because DNS is stale. */
   | { readonly kind: "stranger" }

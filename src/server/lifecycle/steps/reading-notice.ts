@@ -5,8 +5,10 @@
  * The notice is the error with which the member rejects Status. Any caller may send Status, so the member does not need
  * to know yet whether authentication is enabled.
  */
-import type { ServerStatus } from "../../../../proto/raft.ts";
-import { MEMBER_READING_COPY_ERROR_REASON } from "../../../routing/calls/server-clients.ts";
+import {
+  isReadingCopyNotice,
+  MEMBER_READING_COPY_ERROR_REASON,
+} from "../../../routing/calls/server-clients.ts";
 import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
@@ -35,10 +37,7 @@ export async function findMembersReadingCopies(
   const outcomes = await askAll(addresses, (address) =>
     askStatus(authenticator.dialer, address, STATUS_TIMEOUT_MS),
   );
-  return outcomes.filter(({ answer }) => isReadingNotice(answer)).map(({ member }) => member);
-}
-
-function isReadingNotice(answer: ServerStatus | RaftKvError): boolean {
-  const cause = answer instanceof RaftKvError ? answer.cause : null;
-  return cause instanceof GrpcError && cause.reason === MEMBER_READING_COPY_ERROR_REASON;
+  return outcomes
+    .filter(({ answer }) => answer instanceof RaftKvError && isReadingCopyNotice(answer))
+    .map(({ member }) => member);
 }

@@ -1,12 +1,14 @@
-import { expect, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { createServer, type Socket } from "node:net";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
+import { MEMBER_READING_COPY_ERROR_REASON } from "../../../../src/routing/calls/server-clients.ts";
 import { ForcedStartMarker } from "../../../../src/server/lifecycle/facts/force-mark.ts";
 import { forceNewCluster } from "../../../../src/server/lifecycle/steps/forcing.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
-import { ALONE, IDENTITY, serve, startsWithoutServing } from "../scripted-member.ts";
+import { ALONE, IDENTITY, refuseAsStarting, serve, startsWithoutServing } from "../scripted-member.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 import { longTest } from "../../../long-test.ts";
 import { VirtualTime } from "../../../virtual-time.ts";
@@ -66,6 +68,66 @@ test("B6: a force heeds a member that only another one lists", async () => {
   peers.set(2, status);
   peers.set(3, { ...status, lastLogIndex: 5 });
   expect(await force(peers)).toMatch(/server 3 .* more complete log/);
+});
+
+function rejectWith(status: number, reason = ""): () => never {
+  return () => {
+    throw new GrpcError(status, "no", [], reason);
+  };
+}
+
+type Answers = ScriptedPeers["answers"];
+
+/** By what server 1 does, the answers in which it differs from the leader of a forced cluster. */
+const UNCLEAR_ANSWERS: [string, Answers][] = [
+  ["begins to serve between two calls", { Status: refuseAsStarting }],
+  [
+    "does not send its notice in time",
+    { Status: refuseAsStarting, ReadFile: rejectWith(STATUS.deadlineExceeded) },
+  ],
+  ["does not name its former clusters in time", { CheckPeer: rejectWith(STATUS.deadlineExceeded) }],
+  [
+    "reads a copy of its files",
+    {
+      Status: rejectWith(STATUS.unavailable, MEMBER_READING_COPY_ERROR_REASON),
+      ReadFile: rejectWith(STATUS.unavailable),
+    },
+  ],
+];
+
+function answerAsForcedCluster(peers: ScriptedPeers): void {
+  peers.set(1, { clusterId: "new", members: voters(1), role: "leader" });
+  peers.answers.Status = () => peers.statuses[1] ?? {};
+  peers.answers.ReadFile = rejectWith(STATUS.failedPrecondition);
+  peers.answers.CheckPeer = () => ({ formerClusters: ["c"] });
+}
+
+describe.each(UNCLEAR_ANSWERS)("B10: a force beside a member that %s", (_, unclear) => {
+  test.each<[string, (peers: ScriptedPeers) => void, RegExp]>([
+    ["has forced a cluster", answerAsForcedCluster, /is refused: .* has already forced a new cluster/],
+    ["stays unclear", () => {}, /is refused: .* is running, and its log cannot be read/],
+    [
+      "stalls for good",
+      (peers) => (peers.answers.Status = () => new Promise(() => {})),
+      /is refused: .* is running, and its log cannot be read/,
+    ],
+    ["exits", (peers) => peers.down(1), NEW_ID],
+  ])("waits to learn that it %s", async (_then, change, outcome) => {
+    const peers = await memberOfThree();
+    answerAsForcedCluster(peers);
+    Object.assign(peers.answers, unclear);
+    const forcing = start(peers, FORCE).then(({ clusterId }) => clusterId);
+    expect(await peers.outcomeOf(forcing, 1000)).toBe("pending");
+    change(peers);
+    expect(await peers.outcomeOf(forcing, 15_000)).toMatch(outcome);
+  });
+});
+
+test("B6: a force does not wait for a member that starts without files", async () => {
+  const peers = await memberOfThree();
+  peers.set(1, {});
+  Object.assign(peers.answers, { Status: refuseAsStarting, ReadFile: rejectWith(STATUS.unavailable) });
+  expect(await force(peers)).toMatch(NEW_ID);
 });
 
 longTest("B6: a force heeds a member that leaves its first connections unanswered", async () => {
