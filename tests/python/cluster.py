@@ -94,18 +94,26 @@ class Cluster(Deployment):
 
     def leader(self, among: Iterable[int] | None = None) -> int:
         """Waits until exactly one of the servers is leader, and returns its id."""
+        return self.leader_and_term(among)[0]
+
+    def leader_and_term(self, among: Iterable[int] | None = None) -> tuple[int, int]:
+        """Like `leader`, but also returns the term of that leadership, from the same answer."""
         ids = list(self.ids if among is None else among)
 
-        def only_leader() -> int | None:
-            leaders = [server for server, state in self.states(ids).items() if state.is_leader]
+        def only_leader() -> tuple[int, int] | None:
+            states = self.states(ids).items()
+            leaders = [(server, state.term) for server, state in states if state.is_leader]
             return leaders[0] if len(leaders) == 1 else None
 
         return wait_until(f"one leader among {ids}", only_leader)
 
     def followers(self) -> list[int]:
         """Returns every server but the leader."""
-        leader = self.leader()
-        return [server for server in self.ids if server != leader]
+        return self.others(self.leader())
+
+    def others(self, server: int) -> list[int]:
+        """Returns every server but this one."""
+        return [other for other in self.ids if other != server]
 
     # Reading and writing
 

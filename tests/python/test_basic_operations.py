@@ -13,6 +13,7 @@ import pytest
 from clients import CALL_TIMEOUT_S, State, messages, send_raw
 from cluster import Cluster
 from odd_strings import ODD_STRINGS
+from waiting import wait_until
 
 NewCluster = Callable[..., Cluster]
 
@@ -64,14 +65,21 @@ def test_a_put_on_the_leader_is_applied_when_it_is_acknowledged(trio: Cluster) -
 
 def test_a_put_on_a_follower_is_refused_and_names_the_leader(trio: Cluster) -> None:
     """A client that talks to servers directly learns where to go."""
-    trio.settle()
-    leader = trio.leader()
-    for follower in trio.followers():
-        outcome = trio.server(follower).put("on a follower", "value")
-        assert not outcome.success and outcome.error
+
+    def refused_and_named() -> str | None:
+        leader, term = trio.leader_and_term()
+        key = f"on a follower in term {term}"
+        outcomes = [trio.server(follower).put(key, "value") for follower in trio.others(leader)]
+        if trio.settle()[leader].term != term:
+            return None  # One of them may have been the leader.
+        assert all(not outcome.success and outcome.error for outcome in outcomes), outcomes
+        # A follower names no leader while it waits for a late heartbeat.
         names = (str(leader), str(trio.port(leader)), f"raftserver{leader + 1}")
-        assert any(name in outcome.error for name in names), outcome.error
-    trio.expect_everywhere({"on a follower": ""})
+        are_named = all(any(name in outcome.error for name in names) for outcome in outcomes)
+        return key if are_named else None
+
+    key = wait_until("both followers name the leader", refused_and_named)
+    trio.expect_everywhere({key: ""})
 
 
 def test_concurrent_writes_all_take_effect(trio: Cluster) -> None:

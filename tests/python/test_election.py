@@ -28,7 +28,7 @@ def test_a_leader_steps_down_for_a_higher_term(trio: Cluster) -> None:
     """E5: the next leader has a higher term still, and no data is lost."""
     trio.put("before the higher term", "value")
     leader = trio.leader()
-    other = trio.followers()[0]
+    other = trio.others(leader)[0]
     term = trio.server(leader).state().term + 500
     trio.server(leader).append_entries(term=term, leader=other)
     wait_until(
@@ -186,12 +186,18 @@ def _leave_one_follower(cluster: Cluster) -> LoneFollower:
         after = next(iter(cluster.settle().values()))
         return (after.term, after.commit_index) if after.term == term else None
 
-    term, last = wait_until(
-        "the last entry is of the current term", settled_in_the_term_of_the_last_entry
-    )
-    assert term >= 2
-    leader = cluster.leader()
-    lone, other = [server for server in cluster.ids if server != leader]
-    cluster.kill(other)
-    cluster.kill(leader)
-    return LoneFollower(lone, (leader, other), term, last, term)
+    def left_alone_in_that_term() -> LoneFollower | None:
+        term, last = wait_until(
+            "the last entry is of the current term", settled_in_the_term_of_the_last_entry
+        )
+        assert term >= 2
+        leader = cluster.leader()
+        lone, other = cluster.others(leader)
+        cluster.kill(other)
+        cluster.kill(leader)
+        if cluster.server(lone).state().term == term:
+            return LoneFollower(lone, (leader, other), term, last, term)
+        cluster.start_servers([leader, other])
+        return None
+
+    return wait_until("no election comes before the kills", left_alone_in_that_term)

@@ -76,9 +76,8 @@ def test_leaders_killed_under_load_lose_no_acknowledged_write(cluster: Cluster) 
 
 def test_a_paused_leader_follows_the_new_one_when_it_wakes(trio: Cluster) -> None:
     """L1, E5, E11: a write that waited at the old leader ends up on all servers or on none."""
-    old = trio.leader()
-    old_term = trio.server(old).state().term
-    rest = [server for server in trio.ids if server != old]
+    old, old_term = trio.leader_and_term()
+    rest = trio.others(old)
     trio.pause(old)
     with ThreadPoolExecutor(1) as threads:
         waiting = threads.submit(write_on, trio, old, "on the old leader", CALL_TIMEOUT_S)
@@ -167,7 +166,8 @@ def test_without_a_majority_no_write_is_acknowledged(trio: Cluster) -> None:
     """C2, E8: the survivor steps down and serves local reads. One more server is enough to recover."""
     trio.put("before the loss", "value")
     trio.settle()
-    survivor, dead = trio.leader(), trio.followers()
+    survivor = trio.leader()
+    dead = trio.others(survivor)
     trio.kill(*dead)
     expect_unacknowledged(trio, "without a majority")
     assert write_on(trio, survivor, "without a majority") is not True
@@ -183,7 +183,8 @@ def test_without_a_majority_no_write_is_acknowledged(trio: Cluster) -> None:
 def test_a_paused_majority_recovers_without_a_restart(trio: Cluster) -> None:
     """C2, C5, E8: a write of unknown outcome ends up on all servers or on none."""
     trio.settle()
-    pids, leader, paused = trio.pids(), trio.leader(), trio.followers()
+    pids, leader = trio.pids(), trio.leader()
+    paused = trio.others(leader)
     trio.pause(*paused)
     assert write_on(trio, leader, "unknown outcome") is not True
     wait_until("the leader steps down", lambda: not trio.server(leader).state().is_leader)
